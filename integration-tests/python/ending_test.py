@@ -33,6 +33,11 @@ class Report:
 report = Report()
 report.file = fs.open(path, 'w')
 report.file.write('da')""",
+    "late-text": "report = Footer(fs.open(path, 'w'))",
+    "late-buffer": "report = Footer(io.TextIOWrapper(io.BufferedWriter(fs.open(path, 'wb'))))",
+    "late-gzip": "report = Footer(gzip.open(fs.open(path, 'wb'), 'wt'))",
+    "late-cache": "report = Footer(fsspec.open(f'simplecache::{url}', 'w').open())",
+    "late-module": "json.report = Footer(fs.open(path, 'w')); sys.keep = json",
     "opened-in-finalizer": "class Report:\n def __del__(self): save_unclosed(path)\nreport = Report()",
     "weakref": "file = fs.open(path, 'w'); file.write('data'); weakref.finalize(fs, file.close)",
     "early-atexit": "atexit.register(lambda: file.write('data')); file = fs.open(path, 'w')",
@@ -75,12 +80,25 @@ INTERRUPTED = {
     "exit-0-in-cache": (1, "with fsspec.open(f'simplecache::{url}', 'w') as file: file.write('da'); sys.exit()"),
     "exit-0-in-transaction": (1, "with fs.transaction: fs.pipe_file(path, b'da'); sys.exit()"),
     "open-transaction": (1, "fs.start_transaction(); fs.pipe_file(path, b'da')"),
+    "open-cache-transaction": (
+        1,
+        "cache = fsspec.filesystem('simplecache', fs=fs); cache.start_transaction(); cache.pipe_file(path, b'da')",
+    ),
     "uncommitted": (1, "with fs.open(path, 'wb', autocommit=False) as file: file.write(b'da')\ndel file"),
     "atexit-close": (1, "file = fs.open(path, 'w'); atexit.register(file.close); file.write('da'); 1 / 0"),
     "generator": (1, "def lines():\n with fs.open(path, 'w') as file: yield file.write('da')\nnext(lines())"),
     "zip": (1, "file = fsspec.filesystem('zip', fo=url, mode='w'); file.pipe_file('a', b'da'); 1 / 0"),
     "thread": (1, "threading.Thread(target=lambda: json.dump(['da', print], fs.open(path, 'w'))).start()"),
     "with-in-thread": (1, "def work():\n with fs.open(path, 'w'): 1 / 0\nthreading.Thread(target=work).start()"),
+    "translated-in-thread": (
+        1,
+        """
+def work():
+    try:
+        with fs.open(path, 'w'): 1 / 0
+    except ZeroDivisionError: raise RuntimeError from None
+threading.Thread(target=work).start()""",
+    ),
     "daemon": (1, "in_daemon(lambda wait: (file := fs.open(path, 'w'), file.write('da'), wait()))"),
     "lent-to-daemon": (1, "file = fs.open(path, 'w'); in_daemon(lambda wait, it=file: (it.write('da'), wait()))"),
     "os-exit-in-with": (1, "def work():\n with fs.open(path, 'w') as file: file.write('da'); os._exit(0)\nwork()"),
@@ -94,6 +112,12 @@ member = tarfile.TarInfo('a'), io.BytesIO(b'data')
 member[0].size = 4
 def save_unclosed(path):
     fs.open(path, 'w').write('data')
+class Footer:
+    def __init__(self, file):
+        self.file = file
+        file.write('da')
+    def __del__(self):
+        self.file.write('ta')
 def obstruct(result):
     fs.rm(os.path.dirname(path), recursive=True)
     fs.touch(os.path.dirname(path))
@@ -145,6 +169,35 @@ def test_closing_in_an_exit_handler_replaces_the_file(fs, path):
     fs.pipe_file(path, OLD)
     run(path, "atexit.register(lambda: file.close()); file = fs.open(path, 'w'); file.write('data')", 0)
     assert fs.cat_file(path) == b"data"
+
+
+def test_calling_a_finalizer_explicitly_replaces_the_file(fs, path):
+    fs.pipe_file(path, OLD)
+    run(path, "file = fs.open(path, 'w'); close = weakref.finalize(fs, file.close); file.write('data'); close()", 0)
+    assert fs.cat_file(path) == b"data"
+
+
+@pytest.mark.parametrize(("rest", "status"), [("", 0), ("more", 1)])
+def test_an_exit_loses_nothing_of_a_published_log(fs, path, rest, status):
+    code = (
+        f"with fs.open(path, 'a') as log: log.write('1'); log.flush(); log.buffer.sync(); log.write({rest!r}); exit()"
+    )
+    run(path, code, status)
+    assert fs.cat_file(path) == b"1"
+
+
+def test_an_exit_reports_the_buffered_end_of_a_published_log(path):
+    run(path, "with fs.open(path, 'ab') as log: log.sync(); (text := io.TextIOWrapper(log)).write('1'); exit()", 1)
+
+
+def test_a_finished_transaction_of_a_cache_is_no_loss(path):
+    code = """
+cache = fsspec.filesystem('simplecache', fs=fs)
+with cache.transaction: (saved := cache.open(path, 'wb')).close()
+try:
+    with cache.transaction: (cancelled := cache.open(path, 'wb')).write(None)
+except TypeError: pass"""
+    run(path, code, 0)
 
 
 def test_an_unclosed_append_or_published_file_replaces_nothing(fs, path):

@@ -81,11 +81,19 @@ def test_a_cache_keeps_no_fragment_and_can_seek(fs, path, cache, opener):
 @pytest.mark.parametrize(
     "wrap", [io.TextIOWrapper, io.BufferedWriter, lambda it: io.TextIOWrapper(io.BufferedWriter(it))]
 )
-def test_closing_a_file_before_its_wrapper_saves_the_buffered_bytes(fs, path, wrap):
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_closing_a_file_before_its_wrapper_saves_the_buffered_bytes(fs, path, wrap, is_cached):
     gc.collect()
-    with fs.open(path, "wb") as file:
+    with (fsspec.filesystem("simplecache", fs=fs) if is_cached else fs).open(path, "wb") as file:
         wrapper = wrap(file)
         wrapper.write("new" if isinstance(wrapper, io.TextIOBase) else b"new")
+    assert fs.cat_file(path) == b"new"
+
+
+def test_a_cached_file_can_be_closed_inside_its_with_block(fs, path):
+    with fsspec.filesystem("simplecache", fs=fs).open(path, "wb") as file:
+        file.write(b"new")
+        file.close()
     assert fs.cat_file(path) == b"new"
 
 
@@ -100,8 +108,9 @@ def test_the_transaction_of_a_cache_saves_only_closed_files(fs, path):
     assert fs.cat_file(path) == b"new"
 
 
-def test_a_dropped_wrapper_leaves_the_decision_to_the_owner_of_the_file(fs, path):
-    with fs.open(path, "wb") as file:
+@pytest.mark.parametrize("how", ["binary", "simplecache"])
+def test_a_dropped_wrapper_leaves_the_decision_to_the_owner_of_the_file(fs, path, how):
+    with OPENERS[how](fs, path) as file:
         io.TextIOWrapper(file).write("new")
         assert fs.cat_file(path) == OLD
     assert fs.cat_file(path) == b"new"

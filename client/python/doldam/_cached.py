@@ -13,7 +13,7 @@ import os
 import sys
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any, NoReturn
+from typing import Any, NoReturn, Self
 
 from fsspec.implementations.cached import (  # type: ignore[import-untyped]
     CachingFileSystem,
@@ -23,7 +23,8 @@ from fsspec.implementations.cached import (  # type: ignore[import-untyped]
 from fsspec.implementations.dirfs import DirFileSystem  # type: ignore[import-untyped]
 
 from ._ending import Origin, is_silent, report_loss, start_before_exit
-from ._finalizers import callers, is_exiting, is_in_finalizer
+from ._finalizers import callers, is_collected_early, is_exiting, is_in_finalizer
+from ._wrappers import Buffers
 from ._writer import DoldamWriter
 
 _PIECE_BYTES = 1 << 20
@@ -36,6 +37,7 @@ class CachedWriter:
     size = None
     closed = True
     _file: DoldamWriter | None = None
+    _is_wrapper_finalizing = False
 
     def __init__(self, target: Any, path: str, local: str, mode: str, options: dict[str, Any]) -> None:
         self.fs = target
@@ -45,6 +47,7 @@ class CachedWriter:
         self._is_exclusive = "x" in mode
         self._origin = Origin()
         self._earlier_exception = sys.exception()
+        self._buffers = Buffers()
         self.fh = open(local, mode)
         # fsspec deletes a temporary cache before the last exit handler.
         self._source = os.open(local, os.O_RDONLY)
@@ -58,6 +61,10 @@ class CachedWriter:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "fh"), name)
+
+    def writable(self) -> bool:
+        self._buffers.add_newest()
+        return True
 
     # A method of `fh` would not keep this object alive.
     def write(self, data: Any) -> int:
@@ -89,7 +96,10 @@ class CachedWriter:
             raise OSError(errno.EBADF, "only the process that opened it can close it", self.path)
         is_saved = False
         try:
-            with open(self._source, "rb", buffering=0) as source, self.fh:
+            # The built-in `open` is gone when the modules are collected.
+            with io.FileIO(self._source) as source, self.fh:
+                if is_wanted:
+                    self._buffers.flush_into(self)
                 if is_wanted and self._file is None and not (is_in_finalizer() or is_exiting()):
                     self.fh.close()
                     mode = "create" if self._is_exclusive else "overwrite"
@@ -114,7 +124,10 @@ class CachedWriter:
                     os.remove(self.name)
 
     def close(self) -> None:
-        self._end(DoldamWriter.close, not self._is_interrupted())
+        if self._is_wrapper_finalizing:
+            self._is_wrapper_finalizing = False  # The owner of this file may still write or close it.
+        else:
+            self._end(DoldamWriter.close, not self._is_interrupted())
 
     def commit(self) -> None:
         self._end(DoldamWriter.commit, True)
@@ -122,8 +135,8 @@ class CachedWriter:
     def discard(self) -> None:
         self._end(DoldamWriter.discard, False)
 
-    def __enter__(self) -> Any:
-        return self.fh
+    def __enter__(self) -> Self:
+        return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -131,6 +144,9 @@ class CachedWriter:
         self._end(lambda file: file.__exit__(kind, error, traceback), error is None)
 
     def _dealloc_warn(self, wrapper: object) -> None:
+        if wrapper is not self and not is_collected_early(wrapper):
+            self._is_wrapper_finalizing = True
+            return
         self.start_write()
         if self._file is not None:
             self._file._dealloc_warn(wrapper)
@@ -145,10 +161,26 @@ class DeferredFile(LocalTempFile):  # type: ignore[misc]
     """A file in the cache's own transaction, which would upload it even if it is open or was interrupted."""
 
     _is_whole = False
+    _has_ended = False
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._earlier_exception = sys.exception()
+        self._pid = os.getpid()
         super().__init__(*arguments, **options)
+        start_before_exit(self)
+
+    def start_write(self) -> None:
+        """Report the loss instead, because only the transaction may save this file."""
+        if not self._has_ended and self._pid == os.getpid():
+            report_loss(self.path, "it was never committed")
+
+    def commit(self) -> None:
+        self._has_ended = True
+        super().commit()
+
+    def discard(self) -> None:
+        self._has_ended = True
+        super().discard()
 
     def close(self) -> None:
         if not self.closed:
@@ -162,6 +194,7 @@ class DeferredFile(LocalTempFile):  # type: ignore[misc]
         if caller := next(
             (frame for frame in frames if frame.f_code is WriteCachedTransaction.complete.__code__), None
         ):
+            self._has_ended = True
             if (error := sys.exception()) is not None and is_silent(error) and not caller.f_locals["commit"]:
                 report_loss(self.path, f"{error!r} was raised during its transaction")
             if caller.f_locals["commit"] and not self._is_whole:

@@ -16,6 +16,7 @@ import os
 import sys
 import threading
 import weakref
+from types import ModuleType
 from typing import Any, NoReturn, Protocol
 
 from . import _native
@@ -84,6 +85,7 @@ class Outcome:
     doubt: str | None = None
     # Whether only finalizers still run, including those of native code.
     is_left_to_exit = False
+    _layers: list[Any]
 
     def __init__(self, file: object, path: str, writer: _native.Writer, origin: Origin) -> None:
         self._file = weakref.ref(file)
@@ -149,17 +151,19 @@ class Outcome:
             self.lose(reason)
             _fail_pool_task(OSError(errno.ECANCELED, f"was not saved, because {reason}", self._path))
 
-    def _leave_to_exit(self, wrappers: Wrappers, threads: set[int], in_use: set[int]) -> None:
-        """Allow the exit to complete the file if it has all its bytes. Otherwise the exit reports it as lost."""
+    def _leave_to_exit(self, wrappers: Wrappers, threads: set[int], in_use: set[int]) -> bool:
+        """Return whether the program has finished writing the file. Otherwise the exit reports it as lost."""
         self.is_left_to_exit = True
         if self.has_crashed():
             self.lose("the program failed before it closed the file")
-            return
+            return False
         file = self._file()
         # They must outlive their owners, whose finalizers may still write.
         self._layers = [] if file is None else wrappers.around(file)
-        if self._origin.thread in threads or in_use.intersection(map(id, [*self._layers, file or self])):
-            return
+        return self._origin.thread not in threads and in_use.isdisjoint(map(id, [*self._layers, file or self]))
+
+    def _drain(self) -> None:
+        """Allow the exit to complete the file if it gets the remaining bytes of its wrappers."""
         try:
             for wrapper in self._layers:
                 drain(wrapper)
@@ -171,12 +175,13 @@ class Outcome:
             self._writer.complete_at_exit()
 
 
-def _prepare_exit(_: object = None) -> None:
+def _prepare_exit() -> list[Outcome]:
+    """Return the writes that lack only the bytes in their wrappers."""
     for file in list(_late_writes):
         with contextlib.suppress(OSError):  # `open` has reported it.
             file.start_write()
     if not (outcomes := [outcome for outcome in list(_unsettled) if outcome._origin.pid == os.getpid()]):
-        return
+        return []
     # A function that still has a file, as in a daemon thread, may be in the middle of writing it.
     stacks = sys._current_frames()
     frames = [frame for top in stacks.values() for frame in callers(top) if frame.f_globals is not globals()]
@@ -185,14 +190,26 @@ def _prepare_exit(_: object = None) -> None:
     threads = stacks.keys() - {threading.get_ident()}
     del stacks, frames, functions
     wrappers = Wrappers()
+    return [outcome for outcome in outcomes if outcome._leave_to_exit(wrappers, threads, in_use)]
+
+
+def _drain_all(outcomes: list[Outcome], _: object = None) -> None:
     for outcome in outcomes:
-        outcome._leave_to_exit(wrappers, threads, in_use)
+        outcome._drain()
+
+
+def _after_exit_handlers(_: object) -> None:
+    """Drain the wrappers only after the finalizers of the program's variables, which may still write to them."""
+    if outcomes := _prepare_exit():
+        # Python collects all modules together, and calls every finalizer before it deallocates this cycle.
+        module = sys.modules["doldam._exiting"] = ModuleType("doldam._exiting")
+        vars(module).update(cycle=module, on_drop=_native.OnDrop(functools.partial(_drain_all, outcomes)))
 
 
 @functools.cache
 def _install_exit_hooks() -> None:
     # `atexit` releases its arguments after the last handler, which may still write or close a file.
-    atexit.register(id, _native.OnDrop(_prepare_exit))
+    atexit.register(id, _native.OnDrop(_after_exit_handlers))
     on_exit, at_exit = map(ctypes.c_void_p, _native.exit_handlers())
     if register := getattr(ctypes.CDLL(None), "on_exit", None):
         register(on_exit, None)
@@ -211,7 +228,7 @@ def _hook_os_exit() -> None:
         try:
             if status == 0:
                 status = 1  # Also if this is interrupted.
-                _prepare_exit()
+                _drain_all(_prepare_exit())
                 status = 0 if _native.end_writes() else 1
         finally:
             exit_immediately(status)
@@ -225,8 +242,13 @@ def _hook_thread_exceptions() -> None:
     print_exception = threading.excepthook
 
     def report(arguments: threading.ExceptHookArgs) -> None:
-        for path, reason in getattr(arguments.exc_value, _UNSAVED, []):
-            report_loss(path, reason)
+        error = arguments.exc_value
+        seen = set()
+        while error is not None and id(error) not in seen:
+            seen.add(id(error))
+            for path, reason in getattr(error, _UNSAVED, []):
+                report_loss(path, reason)
+            error = error.__cause__ or error.__context__
         print_exception(arguments)
 
     threading.excepthook = report

@@ -11,7 +11,8 @@ from types import FrameType
 
 from ._wrappers import drain
 
-_FINALIZERS = {weakref.finalize.__call__.__code__, drain.__code__}
+_FINALIZE = weakref.finalize.__call__.__code__
+_FINALIZE_AT_EXIT = vars(weakref.finalize)["_exitfunc"].__func__.__code__
 _POP_EXCEPT = dis.opmap["POP_EXCEPT"]
 
 
@@ -31,7 +32,10 @@ def is_in_finalizer() -> bool:
             owner = frame.f_locals.get("self")
             if isinstance(owner, io.IOBase) and getattr(owner, "_finalizing", False):
                 return True
-        elif name == "__del__" or (name in ("__call__", "drain") and code in _FINALIZERS):
+        elif name == "__del__" or code is drain.__code__ or code is _FINALIZE_AT_EXIT:
+            return True
+        # The collector passes the dead reference. Without it, the program has called its finalizer to close something.
+        elif code is _FINALIZE and frame.f_locals.get("_") is not None:
             return True
         frame = frame.f_back
     return False

@@ -95,3 +95,5 @@ def drain(wrapper: Any) -> None:
         wrapper.close()
     elif not wrapper.closed:
         wrapper.flush()
+        if isinstance(wrapper, io.TextIOWrapper):
+            wrapper.reconfigure(write_through=True)

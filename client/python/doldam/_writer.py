@@ -39,6 +39,7 @@ class DoldamWriter(io.RawIOBase):
     _writer: _native.Writer | None = None
     _failure: str | None = None
     _buffers: Buffers | None = None
+    _published_length: int | None = None
     _is_complete = False
     _is_discarded = False
     _is_finalized = False
@@ -116,9 +117,21 @@ class DoldamWriter(io.RawIOBase):
     def _fail(self, error: BaseException) -> None:
         """End the write because of an exception that the caller passes on."""
         try:
+            if self._is_all_published():
+                self._outcome.settle()
             self._abort(f"{error!r} was raised while the file was open")
         finally:
             self._outcome.interrupted(error)
+
+    def _is_all_published(self) -> bool:
+        if self._writer is None or self._published_length != self._length or not self._is_own():
+            return False
+        try:
+            if self._buffers is not None:
+                self._buffers.flush_into(self)
+        except (OSError, ValueError):
+            return False
+        return self._published_length == self._length
 
     def _check_wrapper(self, wrapper: object) -> None:
         if is_collected_early(wrapper):
@@ -194,6 +207,7 @@ class DoldamWriter(io.RawIOBase):
         with self._lock:
             self._check_idle()
             writer.publish(sync)
+            self._published_length = self._length
 
     def close(self) -> None:
         """Complete the file, or leave that to its transaction.
