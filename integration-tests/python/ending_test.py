@@ -247,6 +247,18 @@ other.write('data')"""
     assert (tmp_path / "local").read_bytes() == fs.cat_file(path + "2") == b"data"
 
 
+@pytest.mark.parametrize("ending", ["sys.exit()", "del file; os._exit(0)"])
+def test_a_child_does_not_repeat_the_buffered_bytes_of_a_cached_file(fs, path, ending):
+    code = f"""
+file = fsspec.filesystem('simplecache', fs=fs).open(path, 'wb')
+file.write(b'data')
+if os.fork() == 0: {ending}
+os.wait()
+file.close()"""
+    assert run(path, code, 0) == ""
+    assert fs.cat_file(path) == b"data"
+
+
 def test_a_child_does_not_inherit_a_loss(fs, path):
     fs.pipe_file(path, OLD)
     code = "save_unclosed(path)\nif os.fork() == 0: os._exit(0)\nprint('child', os.wait()[1])"

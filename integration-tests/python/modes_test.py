@@ -2,6 +2,7 @@
 
 import os
 
+import fsspec
 import pytest
 from support import command
 
@@ -48,6 +49,14 @@ def test_a_deferred_or_compressed_upload_stays_private(fs, root, tree):
         fs.put_file(tree / "team/sub/file", f"{root}/replaced")
     fs.put_file(tree / "team/sub/file", f"{root}/compressed", compression="gzip")
     assert [entry["mode"] & 0o777 for entry in fs.ls(root)] == [0o600] * 3
+
+
+def test_a_write_through_a_cache_is_not_a_copy_of_the_cached_file(fs, url):
+    fs.touch(f"{url}/shared")
+    os.umask(0o077)
+    with fsspec.open(f"simplecache::{url}/shared", "wb") as file:
+        file.write(b"new")
+    assert fs.info(f"{url}/shared")["mode"] & 0o777 == 0o644
 
 
 def test_a_copied_directory_grants_nothing_to_another_group_or_through_a_mask(fs, root, tmp_path):

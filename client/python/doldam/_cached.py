@@ -23,7 +23,7 @@ from fsspec.implementations.cached import (  # type: ignore[import-untyped]
 from fsspec.implementations.dirfs import DirFileSystem  # type: ignore[import-untyped]
 
 from ._ending import Origin, is_silent, report_loss, start_before_exit
-from ._finalizers import callers, is_collected_early, is_exiting, is_in_finalizer
+from ._finalizers import callers, is_collected_early
 from ._wrappers import Buffers
 from ._writer import DoldamWriter
 
@@ -32,7 +32,7 @@ _PIECE_BYTES = 1 << 20
 
 @io.IOBase.register
 class CachedWriter:
-    """A local file in the cache. An ordinary `close` uploads it. Every other ending is left to a `DoldamWriter`."""
+    """A local file in the cache. When it ends, a `DoldamWriter` gets its bytes, and decides whether to save them."""
 
     size = None
     closed = True
@@ -55,7 +55,11 @@ class CachedWriter:
         start_before_exit(self)
 
     def start_write(self) -> None:
-        if self._file is None and not self.closed and self._origin.pid == os.getpid():
+        if self.closed:
+            return
+        if self._origin.pid != os.getpid():
+            self.fh.raw.close()  # type: ignore[attr-defined]  # The buffered bytes belong to the parent.
+        elif self._file is None:
             mode = "xb" if self._is_exclusive else "wb"
             self._file = self.fs.open(self.path, mode, _origin=self._origin, **self._options)
 
@@ -89,7 +93,7 @@ class CachedWriter:
         return sys.exception() not in (None, self._earlier_exception)
 
     def _end(self, finish: Callable[[DoldamWriter], None], is_wanted: bool) -> None:
-        """Save the file, or let `finish` decide. The cache keeps only what the cluster is known to have."""
+        """Let `finish` decide whether to save the file. The cache keeps only what the cluster is known to have."""
         if self.closed:
             return
         if self._origin.pid != os.getpid():
@@ -98,17 +102,11 @@ class CachedWriter:
         try:
             # The built-in `open` is gone when the modules are collected.
             with io.FileIO(self._source) as source, self.fh:
-                if is_wanted:
-                    self._buffers.flush_into(self)
-                if is_wanted and self._file is None and not (is_in_finalizer() or is_exiting()):
-                    self.fh.close()
-                    mode = "create" if self._is_exclusive else "overwrite"
-                    self.fs.put_file(self.name, self.path, mode=mode, **self._options)
-                    is_saved = True
-                    return
                 self.start_write()
                 assert self._file is not None
                 try:
+                    if is_wanted:
+                        self._buffers.flush_into(self)
                     self.fh.close()
                     while is_wanted and (data := source.read(_PIECE_BYTES)):
                         self._file.write(data)
@@ -148,12 +146,12 @@ class CachedWriter:
             self._is_wrapper_finalizing = True
             return
         self.start_write()
-        if self._file is not None:
+        if self._file is not None and not self.closed:
             self._file._dealloc_warn(wrapper)
 
     def __del__(self) -> None:
+        self._dealloc_warn(self)
         if not self.closed and self._origin.pid == os.getpid():
-            self._dealloc_warn(self)
             self._end(DoldamWriter.close, not gc.is_finalized(self))
 
 
