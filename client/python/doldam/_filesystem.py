@@ -342,7 +342,9 @@ class DoldamFileSystem(StrictFileSystem):
             return DoldamReader(self, self._path(path))
         path = self._path(path)
         try:
-            return DoldamWriter(self, path, mode, autocommit, self._replicas(kwargs), kwargs.get("_origin"))
+            return DoldamWriter(
+                self, path, mode, autocommit, self._replicas(kwargs), kwargs.get("_origin"), kwargs.get("_source_mode")
+            )
         except OSError as error:
             _report_if_ignored(path, error)
             raise
@@ -484,6 +486,7 @@ class DoldamFileSystem(StrictFileSystem):
             raise OSError(errno.EINVAL, "not a regular file; copy it to a file from fs.open", os.fspath(lpath))
         callback.set_size(status.st_size)
         if self._is_deferring() or kwargs.get("compression"):
+            kwargs["_source_mode"] = _native.local_mode_of_copy(os.fspath(lpath)) | stat.S_IRUSR | stat.S_IWUSR
             with open(lpath, "rb") as source, self.open(rpath, "wb" if overwrite else "xb", **kwargs) as target:
                 while data := source.read(self.blocksize):
                     callback.relative_update(target.write(data))

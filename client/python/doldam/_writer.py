@@ -53,6 +53,7 @@ class DoldamWriter(io.RawIOBase):
         autocommit: bool,
         replication: int | None,
         origin: Origin | None = None,
+        source_mode: int | None = None,
     ) -> None:
         self.fs = fs
         self.path = path
@@ -62,9 +63,10 @@ class DoldamWriter(io.RawIOBase):
         self._lock = threading.RLock()
         self._earlier_exception = sys.exception() if id(sys.exception()) == self._origin.exception_id else None
         client = fs._client()
-        self._writer = (
-            client.append(path, replication) if mode == "ab" else client.create(path, mode == "wb", replication)
-        )
+        if mode == "ab":
+            self._writer = client.append(path, replication)
+        else:
+            self._writer = client.create(path, mode == "wb", replication, source_mode)
         self._outcome = Outcome(self, path, self._writer, self._origin)
         self._on_drop = _native.OnDrop(self._outcome.file_dropped)
         self._length = self._writer.initial_length

@@ -170,15 +170,19 @@ impl Client {
         Ok(objects.collect())
     }
 
+    /// With `source_mode`, the file is a copy, and is no more open than that mode.
     fn create(
         &self,
         py: Python<'_>,
         path: &str,
         overwrite: bool,
         replication: Option<u32>,
+        source_mode: Option<u32>,
     ) -> PyResult<Writer> {
         let client = self.0.get()?;
-        let file = client.create(path).options(new_file(overwrite, replication));
+        let source_permissions = source_mode.map(permissions).transpose()?;
+        let options = WriteOptions { source_permissions, ..new_file(overwrite, replication) };
+        let file = client.create(path).options(options);
         Writer::new(py, client, wait(py, file.open())?)
     }
 
