@@ -13,6 +13,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser};
+use doldam_proto::security::{AccessKey, JoinToken, has_secret};
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
 use doldam_runtime::printable::{escape, escape_except};
 
@@ -54,6 +55,12 @@ fn render_escaped(mut error: clap::Error) -> String {
     escape_except(&error.render().to_string(), |character| character == '\n').into_owned()
 }
 
+/// Whether `argument`, or the value after its `=`, is a complete access key or join token.
+fn is_secret(argument: &str) -> bool {
+    let value = argument.split_once('=').map_or(argument, |(_, value)| value);
+    has_secret(value) && (value.parse::<AccessKey>().is_ok() || value.parse::<JoinToken>().is_ok())
+}
+
 impl Cli {
     /// Parses the process's command line. For help or a usage error, prints it and exits.
     pub(crate) fn from_command_line() -> Self {
@@ -77,6 +84,12 @@ impl Cli {
     }
 
     fn from_arguments(arguments: Vec<OsString>) -> Result<Self, clap::Error> {
+        if arguments.iter().any(|argument| is_secret(&argument.to_string_lossy())) {
+            let why = "an argument is an access key or a join token, which messages and logs would repeat. Save it in a \
+                       file, and pass that. To revoke it, see `doldam admin key ls` or `doldam admin security \
+                       revoke-join-tokens`\n";
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, why));
+        }
         let mut command = help::command();
         let matches = command.try_get_matches_from_mut(&arguments).or_else(|error| {
             match error.kind() {

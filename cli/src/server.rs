@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use clap::builder::FalseyValueParser;
+use clap::builder::BoolishValueParser;
 use doldam_namenode::{GroupError, NamenodeConfig, NamenodeError};
 use doldam_proto::security::is_host_name;
 use doldam_runtime::access::AccessError;
@@ -61,7 +61,7 @@ pub(crate) struct AccessArgs {
     /// On an open cluster, they can then read and delete every file. Without this option, a server of an open cluster
     /// listens only on loopback, and admits only its own account and root. It has no effect on a cluster that requires
     /// credentials.
-    #[arg(long, env = "DOLDAM_INSECURE", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "DOLDAM_INSECURE", value_parser = BoolishValueParser::new())]
     pub(crate) insecure: bool,
 }
 

@@ -220,7 +220,7 @@ impl Client {
         path: &'a str,
         permissions: Option<Permissions>,
     ) -> Call<'a, ()> {
-        let permissions = permissions.unwrap_or(Permissions::OLD_DIRECTORY.with_umask(0o077));
+        let permissions = permissions.unwrap_or(Permissions::BUCKET.with_umask(0o077));
         Box::pin(async move {
             self.metadata().mkdir_with(&parse(path)?, false, permissions).await.map(drop)
         })

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use doldam_proto::security::ServerRole;
 use doldam_proto::wire::backup_operation::Kind;
 use doldam_proto::wire::{
-    BackupDescriptor, BackupNotice, BackupOperation, BackupPiece, BackupResponse, ShelvedBackup,
+    BackUpBeforeStopRequest, BackupDescriptor, BackupNotice, BackupOperation, BackupPiece,
+    BackupResponse, ShelvedBackup,
 };
 use doldam_runtime::backups::{
     BackupSink, BackupSource, KEEP_MAX, Shelf, on_disk, rank, request_before_stop, stem,
@@ -58,7 +59,8 @@ pub(crate) async fn before_stop(node: Arc<Node>) {
     if let Some((_, leader)) = node.membership.leader().now_or_never()
         && let Some(id) = node.membership.node_id()
     {
-        request_before_stop(leader, id.0).await;
+        let request = BackUpBeforeStopRequest { node_id: id.0, ..Default::default() };
+        request_before_stop(leader, request).await;
     }
 }
 

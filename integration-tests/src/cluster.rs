@@ -107,9 +107,17 @@ impl Cluster {
         let network = layout.network;
         let namenode_dir = layout.namenode_dir.unwrap_or_else(|| dir.path().join("namenode"));
         let first = Namenode::new(network.as_ref(), 0, namenode_dir, layout.namenodes.is_some());
-        let mut command = first.command(network.as_ref(), &settings);
-        command.args(layout.is_secure.then_some("--secure"));
-        let namenode = Server::start("namenode", command, &dir.path().join("namenode.log"));
+        let command = || {
+            let mut command = first.command(network.as_ref(), &settings);
+            command.args(layout.is_secure.then_some("--secure"));
+            command
+        };
+        // A namenode that formatted itself would wait for a datanode.
+        if layout.racks.is_empty() && !first.dir.join("VERSION").exists() {
+            let formatted = command().arg("--format").output().unwrap();
+            assert!(formatted.status.success(), "{formatted:?}");
+        }
+        let namenode = Server::start("namenode", command(), &dir.path().join("namenode.log"));
         let (datanodes, datanode_dirs) = (Vec::new(), layout.datanode_dirs);
         let mut cluster = Self {
             namenode,

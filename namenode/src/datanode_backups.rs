@@ -9,10 +9,11 @@ mod link;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use doldam_proto::id::{JournalIndex, NodeId};
 use doldam_proto::wire::{BackUpBeforeStopRequest, BackupReport};
-use doldam_runtime::backups::STOP_POLL;
+use doldam_runtime::backups::{STOP_LIMIT, STOP_POLL};
 use doldam_runtime::tasks::BackgroundTasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -23,11 +24,16 @@ pub use self::catalog::{Catalog, CatalogError, FoundBackup, Source};
 use self::keeper::Keeper;
 use crate::control::shared_state::ClusterState;
 use crate::driver::Driver;
+use crate::engine::departures::{Departures, EXIT_TIME};
+use crate::role::Role;
 use crate::setup::Setup;
 
 /// The state of the backups of one leadership.
 pub(crate) struct Backups {
     driver: Driver,
+    role: Arc<Role>,
+    cluster_state: Arc<ClusterState>,
+    departures: Mutex<Departures>,
     status: Mutex<Status>,
     /// Requests a round that takes a backup regardless of the pause.
     hurry: Notify,
@@ -43,6 +49,8 @@ struct Status {
     index: Option<JournalIndex>,
     /// The datanodes that hold the newest backup.
     holders: Vec<NodeId>,
+    /// Why the last round failed, if it did.
+    last_failure: Option<String>,
 }
 
 impl Backups {
@@ -58,6 +66,9 @@ impl Backups {
         let report = BackupReport { on_datanodes, in_directory, ..BackupReport::default() };
         let backups = Arc::new(Self {
             driver: driver.clone(),
+            role: Arc::clone(&setup.role),
+            cluster_state: Arc::clone(cluster_state),
+            departures: Mutex::default(),
             status: Mutex::new(Status { report, ..Status::default() }),
             hurry: Notify::new(),
             rounds_begun: AtomicU64::new(0),
@@ -80,8 +91,10 @@ impl Backups {
 
     /// Handles the call of a stopping server. Returns the round that it must still wait for, or 0.
     pub(crate) async fn poll_before_stop(&self, request: BackUpBeforeStopRequest) -> u64 {
+        let is_namenode = request.node_id == 0;
+        let is_final = is_namenode && self.depart(request.member_id, STOP_POLL);
         let holders = self.status.lock().holders.clone();
-        let could_be_last = request.node_id == 0 || holders.is_empty();
+        let could_be_last = is_namenode || holders.is_empty();
         // A holder may be leaving the cluster, so it gets a round even if nothing has changed.
         let is_needed =
             holders.contains(&NodeId(request.node_id)) || (could_be_last && self.is_behind());
@@ -89,23 +102,46 @@ impl Backups {
             0 if is_needed => self.request_round(),
             round => round,
         };
-        timeout(STOP_POLL, self.wait_for(round)).await.map_or(round, |()| 0)
+        match timeout(STOP_POLL, self.wait_for(round)).await {
+            Ok(()) if is_final && self.needs_another_round() => self.request_round(),
+            Ok(()) => 0,
+            Err(_elapsed) => round,
+        }
     }
 
-    /// Backs up the latest changes before this namenode stops. A lone one accepts no further changes.
-    pub(crate) async fn before_own_stop(&self, is_alone: bool) {
-        if is_alone && self.is_on() {
-            self.driver.refuse_changes();
+    /// Backs up the latest changes before this namenode stops.
+    pub(crate) async fn before_own_stop(&self) {
+        let own_id = self.role.view().responder_id;
+        let mut is_final = self.depart(own_id, STOP_LIMIT);
+        let mut is_needed = self.is_behind();
+        while is_needed {
+            self.wait_for(self.request_round()).await;
+            is_final = self.depart(own_id, STOP_LIMIT);
+            is_needed = is_final && self.needs_another_round();
         }
-        // The changes that were queued at the first attempt may need a second one.
-        for _ in 0..=u8::from(is_alone) {
-            if self.is_behind() {
-                self.wait_for(self.request_round()).await;
-            }
+        if is_final && self.is_behind() {
+            let cause = self.status.lock().last_failure.clone();
+            warn!(cause, "stopping without a backup of the latest changes on the datanodes");
         }
-        if is_alone && self.is_behind() {
-            warn!("stopping without a backup of the latest changes on the datanodes");
+    }
+
+    /// Records that the namenode `member_id` stops `within` this time, and returns whether no quorum remains then. In
+    /// that case, changes are refused until it has exited, because no later backup could contain them.
+    fn depart(&self, member_id: u64, within: Duration) -> bool {
+        let members = self.role.view().members;
+        let now = self.cluster_state.now();
+        let mut departures = self.departures.lock();
+        departures.announce(&members, member_id, now + within);
+        let is_final = self.is_on() && !departures.leave_quorum(&members, now);
+        if is_final {
+            self.driver.refuse_changes(within + EXIT_TIME);
         }
+        is_final
+    }
+
+    /// Returns whether a round has succeeded, but missed the changes that were already queued at its start.
+    fn needs_another_round(&self) -> bool {
+        self.is_behind() && self.status.lock().last_failure.is_none()
     }
 
     fn is_on(&self) -> bool {

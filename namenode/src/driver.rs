@@ -32,6 +32,7 @@ mod writer;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::FsError;
@@ -93,7 +94,8 @@ struct Shared {
     failed: AtomicBool,
     /// The index of this driver's last command that changed more than bookkeeping; 0 if there is none.
     last_change: AtomicU64,
-    refuses_changes: AtomicBool,
+    /// The uptime in milliseconds until which proposals are refused; 0 if they never were.
+    refuses_until_ms: AtomicU64,
     tasks: BackgroundTasks,
     metrics: Arc<Metrics>,
 }
@@ -210,7 +212,8 @@ impl Driver {
             let why = format!("{} bytes exceed the limit of {COMMAND_BYTES_MAX}", payload.len());
             return Err(FsError::InvalidArgument { field: "request".to_owned(), why });
         }
-        if self.shared.refuses_changes.load(Ordering::Relaxed) {
+        let until_ms = self.shared.refuses_until_ms.load(Ordering::Relaxed);
+        if until_ms != 0 && self.uptime_ms() < until_ms {
             return Err(unavailable("the namenode is stopping"));
         }
         let (answer, answered) = oneshot::channel();
@@ -281,9 +284,14 @@ impl Driver {
         JournalIndex(self.shared.last_change.load(Ordering::Relaxed))
     }
 
-    /// Refuses all further proposals, so that the last backup before a stop is complete.
-    pub(crate) fn refuse_changes(&self) {
-        self.shared.refuses_changes.store(true, Ordering::Relaxed);
+    /// Refuses proposals for `period`, so that the last backup before a stop is complete.
+    pub(crate) fn refuse_changes(&self, period: Duration) {
+        let until_ms = self.uptime_ms() + period.as_millis() as u64;
+        self.shared.refuses_until_ms.fetch_max(until_ms, Ordering::Relaxed);
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        self.shared.seams.clock.now().as_millis() as u64
     }
 
     /// Fails if this driver has been replaced. Call it with the store locked. That avoids a race, because the next

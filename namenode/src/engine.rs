@@ -11,6 +11,7 @@ pub(crate) mod activity;
 pub(crate) mod backup_plan;
 pub mod cluster;
 pub mod deferred_flush;
+pub(crate) mod departures;
 pub(crate) mod fan_out;
 pub(crate) mod features;
 pub(crate) mod formation;

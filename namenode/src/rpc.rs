@@ -104,7 +104,7 @@ impl Context {
         Self {
             hadoop_trash: setup.hadoop_trash,
             inherited_stripes: InheritedStripes::new(&driver, first_block),
-            first_datanode: FirstDatanode::new(&driver, &setup.config.dir),
+            first_datanode: FirstDatanode::new(&driver, &cluster_state, &setup.config.dir),
             backups: Backups::start(setup, &driver, &cluster_state, tasks),
             driver,
             cluster_state,

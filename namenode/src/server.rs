@@ -256,15 +256,15 @@ impl Server {
 /// have no quorum afterwards.
 async fn back_up_before_stop(gate: Arc<Gate>) {
     if let Some(serving) = gate.serving() {
-        let is_alone = gate.role.membership_version() == 0;
-        return serving.context.backups.before_own_stop(is_alone).await;
+        return serving.context.backups.before_own_stop().await;
     }
-    let members = gate.role.view().members;
+    let GroupView { members, responder_id: member_id, .. } = gate.role.view();
     let leader = members.iter().find(|member| member.role() == MemberRole::Leader);
     let net = Arc::new(PeerNet::new(Arc::clone(&gate.role)));
     if let Some(Ok(channel)) = leader.map(|leader| grpc::channel(net, &leader.address, STOP_GRACE))
     {
-        request_before_stop(channel, 0).await;
+        let request = wire::BackUpBeforeStopRequest { member_id, ..Default::default() };
+        request_before_stop(channel, request).await;
     }
 }
 

@@ -31,6 +31,8 @@ impl Permissions {
     pub const OLD_FILE: Self = Self(0o666);
     /// The permissions of a directory created before Doldam stored permissions: open to all users.
     pub const OLD_DIRECTORY: Self = Self(0o777);
+    /// The most that a default ACL grants in a new bucket.
+    pub const BUCKET: Self = Self(0o775);
     /// The permissions of every symbolic link.
     pub const LINK: Self = Self(0o777 | IS_LINK);
     /// The permissions of a directory that only its owner can access.

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::builder::FalseyValueParser;
+use clap::builder::BoolishValueParser;
 use doldam_runtime::access::Access;
 use doldam_runtime::http::{HttpPort, Listeners, Pages, serve_on};
 use doldam_runtime::tasks::BackgroundTasks;
@@ -104,7 +104,7 @@ pub(crate) struct MirrorArgs {
     metrics_listen: Option<String>,
 
     /// Serve --metrics-listen on any address and to every account, although the cluster is not secured.
-    #[arg(long, env = "DOLDAM_INSECURE", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "DOLDAM_INSECURE", value_parser = BoolishValueParser::new())]
     insecure: bool,
 
     /// Replace the target's own changes, after saving them in a snapshot. Also abandons an unfinished pass.

@@ -6,7 +6,7 @@ pub(crate) mod helper;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::builder::FalseyValueParser;
+use clap::builder::{BoolishValueParser, FalseyValueParser};
 use doldam_client::Client;
 use doldam_mount::fuse::{Mount, MountError, MountOptions, MountPoint, check_requirements};
 use doldam_mount::{FileSystem, Settings};
@@ -96,7 +96,7 @@ pub(crate) struct MountArgs {
     metrics_listen: Option<String>,
 
     /// Serve --metrics-listen on any address and to every account, although the cluster is not secured.
-    #[arg(long, env = "DOLDAM_INSECURE", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "DOLDAM_INSECURE", value_parser = BoolishValueParser::new())]
     insecure: bool,
 
     /// Return once the directory is mounted, and serve it in the background. Unless it goes to a file or to systemd's

@@ -79,9 +79,9 @@ pub(super) async fn bucket_path(client: &Client, typed: &str) -> Result<FsPath, 
     Ok(path)
 }
 
-/// Whether the mode of `directory` lets all users list and enter it.
-pub(super) fn is_readable_by_all(directory: &FileStatus) -> bool {
-    directory.permissions.bits() & 0o005 == 0o005
+/// Whether the mode of `directory` lets all users enter it, which is enough to read its objects.
+pub(super) fn is_open_to_all(directory: &FileStatus) -> bool {
+    directory.permissions.bits() & 0o001 != 0
 }
 
 /// Runs `public`.
@@ -121,9 +121,13 @@ pub(crate) async fn run(session: &mut Session, mut command: PublicCommand) -> Co
         changed.map_err(CommandError::cluster("change the public reads of", &path))?;
         let status = client.stat(&path).await.map_err(CommandError::cluster("inspect", &path))?;
         // Changing the mode here would leave the bucket open to all users after `public deny`.
-        if public && !is_readable_by_all(&status) {
+        if public && !is_open_to_all(&status) {
             session.messages.warn(&format!(
                 "the mode of {path} still keeps anonymous clients out; run `doldam chmod o+rx` on it"
+            ));
+        } else if !public && is_open_to_all(&status) {
+            session.messages.warn(&format!(
+                "every user with a key can still read {path}; to end that, run `doldam chmod o=` on it"
             ));
         }
         session.changed(&PublicRecord { path, public })?;

@@ -4,9 +4,10 @@ mod ahead;
 pub(crate) mod tree;
 
 use std::fmt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use doldam_client::{Client, Durability, PutOptions, WriteOptions, WriteReport};
+use doldam_client::{Client, Durability, Permissions, PutOptions, WriteOptions, WriteReport};
 use doldam_proto::path::FsPath;
 use doldam_runtime::downloaded_link;
 use doldam_runtime::printable::escape;
@@ -37,7 +38,7 @@ use tree::{PutJob, PutTree};
 /// Each file appears atomically, even when it replaces another. As with `cp`, if REMOTE is an existing directory, the
 /// sources are copied into it. Symbolic links are followed, unless you pass --links or a download created them.
 ///
-/// A new file or directory gets the permissions of its source, minus the umask. A replaced file keeps its own, except
+/// A new file or directory gets the permissions of its source, minus --umask. A replaced file keeps its own, except
 /// for the group or others if they cannot read the source.
 ///
 /// If a file grows during the upload, the bytes that existed at the start are stored, with a warning.
@@ -464,7 +465,12 @@ impl Store {
     ) -> Result<WriteReport, CommandError> {
         let source = if is_stdin(&job.source) { raw_stdin() } else { open_pipe(&job.source).await };
         let source = source.map_err(CommandError::local("read", &job.source))?;
-        let writer = self.client.create(&job.target).options(options.create.clone()).open().await;
+        let mut create = options.create.clone();
+        let found = source.metadata().map_err(CommandError::local("read", &job.source))?;
+        if found.is_file() && !self.client.config().ignore_source_permissions {
+            create.source_permissions = Permissions::new(found.mode() & 0o777 | 0o600);
+        }
+        let writer = self.client.create(&job.target).options(create).open().await;
         let writer = writer.map_err(CommandError::cluster("store", &job.target))?;
         let nobody: crate::output::progress::Advance = std::sync::Arc::new(|_| ());
         let advance = options.progress.as_ref().unwrap_or(&nobody);

@@ -15,6 +15,7 @@ use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::tree::expansion::expand;
+use crate::tree::glob::hint_for_brackets;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::change_all;
@@ -101,6 +102,9 @@ pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
         let mut deletions = pin!(change_all(found, &delete));
         while let Some(deleted) = deletions.next().await {
             if args.force && deleted.as_ref().is_err_and(CommandError::is_not_found) {
+                if let Some(hint) = hint_for_brackets(typed) {
+                    session.messages.warn(&format!("{typed} does not exist; {hint}"));
+                }
                 continue;
             }
             let Some(record) = outcomes.take(session, deleted)? else { continue };

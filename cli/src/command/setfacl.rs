@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use doldam_client::{AclChange, AclEntry, BadAcl};
+use doldam_client::{AclChange, AclEntry, AclKind, AclScope, BadAcl, FsPath};
 use serde::Serialize;
 
 use crate::error::{CommandError, CommandResult};
@@ -90,10 +90,33 @@ pub(crate) async fn run(session: &mut Session, args: SetfaclArgs) -> CommandResu
     change_each(session, &args.tree, async |client, entry| {
         let change = if entry.status.is_dir() { Some(&change) } else { for_files.as_ref() };
         if let Some(change) = change {
+            let mode = entry.status.permissions;
+            if mode.is_sticky() && mode.bits() & 0o002 != 0 && omits_default_others(change) {
+                let acl = client.acl(&entry.path).await;
+                let acl = acl.map_err(CommandError::cluster("read the ACL of", &entry.path))?;
+                if acl.entries().iter().all(|entry| entry.scope == AclScope::Access) {
+                    return Err(too_open(&entry.path));
+                }
+            }
             let changed = client.change_acl(&entry.path, change).await;
             changed.map_err(CommandError::cluster("change the ACL of", &entry.path))?;
         }
         Ok(AclChangeRecord { path: entry.path.to_string(), skipped: change.is_none() })
     })
     .await
+}
+
+/// Whether `change` sets default entries, but none for others.
+fn omits_default_others(change: &AclChange) -> bool {
+    let (AclChange::Modify(entries) | AclChange::Set(entries)) = change else { return false };
+    let mut defaults = entries.iter().filter(|entry| entry.scope == AclScope::Default).peekable();
+    defaults.peek().is_some() && defaults.all(|entry| entry.kind != AclKind::Other)
+}
+
+/// A new default ACL copies the omitted entries from the mode, but new entries inherit no sticky bit.
+fn too_open(path: &FsPath) -> CommandError {
+    CommandError::request(
+        format!("this default ACL would let every user change the new files in {path}"),
+        "add the rights of other users, such as default:group::---,default:other::---",
+    )
 }

@@ -150,7 +150,9 @@ fn insecure_admits_another_account() {
 fn permissive_mode_admits_another_account_only_with_credentials() {
     let Some(home) = shared_home() else { return };
     let line = "namenode --dir nn --listen 127.0.0.1:0 --secure=permissive";
-    let namenode = Server::start(&home, &line.split(' ').collect::<Vec<_>>());
+    let arguments: Vec<_> = line.split(' ').collect();
+    home.run(&[&arguments[..], &["--format"]].concat()).ok();
+    let namenode = Server::start(&home, &arguments);
     let credentials = home.path("admin.credentials");
     std::fs::copy(home.path("nn/admin.credentials"), &credentials).unwrap();
     chown(&credentials, Some(65533), None).unwrap();

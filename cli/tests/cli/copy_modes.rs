@@ -116,7 +116,6 @@ fn a_replaced_file_keeps_its_permissions_except_for_new_readers() {
     for (line, expected) in [
         ("put -f tree/open/script /f", "ann:666"),
         ("put -f tree/key /f", "ann:600"),
-        ("--user bob put -f tree/key /f", "bob:600"),
         ("put -f --resume --block-size 64KiB large /f", "ann:660"),
     ] {
         cluster.store("/d/f", "old");
@@ -126,6 +125,15 @@ fn a_replaced_file_keeps_its_permissions_except_for_new_readers() {
         cluster.line(&line.replace(" /f", " /d/f")).ok();
         assert_eq!(stat(&cluster, "%u:%a", "/d/f"), expected, "{line}");
     }
+    cluster.store("/d/g", "old");
+    cluster.line("chmod 666 /d/g").ok();
+    cluster.line("--user bob put -f tree/key /d/g").expect(2).says(&["would lock you out"]);
+    assert_eq!(cluster.line("cat /d/g").ok().text(), "old");
+    let key = fs::File::open(cluster.home().path("tree/key")).unwrap();
+    assert!(
+        cluster.command().args(["put", "-", "/redirected"]).stdin(key).status().unwrap().success()
+    );
+    assert_eq!(stat(&cluster, "%a", "/redirected"), "600");
     for line in ["get -f /d/f old", "getmerge -f /d/f old"] {
         write(&cluster, "old", 0o775);
         cluster.line(line).ok();

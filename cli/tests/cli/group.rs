@@ -79,6 +79,7 @@ fn a_survivor_without_a_quorum_is_listed_and_recovered() {
         let arguments = ["namenode", "--dir", dir, "--listen", "127.0.0.1:0"];
         Server::start(&home, &[&arguments, join].concat())
     };
+    home.run(&["namenode", "--dir", "nn1", "--format"]).ok();
     let first = start("nn1", &[]);
     let uri = format!("hdfs://{}/", first.address);
     let others = [start("nn2", &["--join", &uri]), start("nn3", &["--join", &first.address])];

@@ -40,6 +40,7 @@ fn separate_processes_make_a_cluster_too() {
     let listen = ["--listen", "127.0.0.1:0"];
     let http = ["--http", "127.0.0.1:0"];
     let start = [&["namenode", "--dir", "nn"], &listen[..], &http[..]].concat();
+    home.run(&["namenode", "--dir", "nn", "--format"]).ok();
     let namenode = Server::start(&home, &start);
     let at = ["--namenode", &namenode.address];
     // Without datanodes, an empty file can be created, because it has no blocks. Other files fail with an error that

@@ -164,3 +164,11 @@ fn a_recursive_delete_needs_the_permissions_for_the_whole_tree() {
     cluster.line("chmod 700 /shared/tree/deep/bob").ok();
     cluster.line("--user ann rm -r /shared/tree").ok();
 }
+
+#[test]
+fn a_default_acl_does_not_inherit_the_open_mode_of_a_sticky_directory() {
+    let cluster = Cluster::start();
+    cluster.line("setfacl -m d:g:team:rx /").expect(2).says(&["default:other::---"]);
+    cluster.line("setfacl -m d:g:team:rx,d:o:- /").ok();
+    cluster.line("setfacl -m d:g:web:rx /").ok();
+}

@@ -50,6 +50,8 @@ fn a_secret_in_the_wrong_option_is_not_repeated() {
     for line in [
         "admin security allow kerberos --realm A.TEST --rules-file token".to_owned(),
         format!("--credentials {token} ls /"),
+        format!("--user={token} ls /"),
+        format!("admin security revoke {token}"),
     ] {
         let refused = run(&cluster, &line).expect(2);
         assert!(!refused.stderr.contains(&token), "{}", refused.stderr);
@@ -81,9 +83,11 @@ fn denying_and_allowing_kerberos_keeps_its_rules() {
 fn doctor_lists_readable_buckets_and_public_reads_leave_the_mode_alone() {
     let cluster = secured();
     run(&cluster, "admin user create ann --bucket private").ok();
-    run(&cluster, "mkdir /shared /Not_A_Bucket").ok();
+    run(&cluster, "mkdir /shared /user /Not_A_Bucket").ok();
     run(&cluster, "public allow /private").ok().says(&["chmod o+rx"]);
     run(&cluster, "public deny /private").ok();
+    run(&cluster, "chmod 711 /shared").ok();
+    run(&cluster, "public deny /shared").ok().says(&["chmod o="]);
     let report = run(&cluster, "doctor");
     assert!(report.text().contains("every user can read 1 bucket: /shared\n"), "{}", report.text());
     run(&cluster, "chmod go= /shared").ok();

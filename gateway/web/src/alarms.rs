@@ -143,8 +143,8 @@ fn everywhere(report: &ClusterReport, repair: &RepairReport) -> u64 {
 
 fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     if report.datanodes.is_empty() {
-        let next_step =
-            "start one with `doldam datanode`; until then only empty files can be stored";
+        let next_step = "if the cluster is new, start one with `doldam datanode`; otherwise check that the \
+                         namenode's disk is mounted";
         say(Severity::Danger, NO_DATANODES.to_owned(), next_step);
     }
     // Raise no alarm for datanodes that are decommissioned or in maintenance.

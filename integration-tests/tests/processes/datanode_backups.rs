@@ -3,6 +3,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
@@ -58,7 +61,10 @@ async fn assert_serves(cluster: &mut Cluster, numbers: &[u64]) {
 }
 
 fn listed(cluster: &Cluster) -> Vec<u64> {
-    let from = &cluster.datanodes[0].address;
+    listed_from(cluster, &cluster.datanodes[0].address)
+}
+
+fn listed_from(cluster: &Cluster, from: &str) -> Vec<u64> {
     let lines = cluster.doldam_ok(&["--json", "admin", "restore", "--list", "--from", from]);
     let number = |line| serde_json::from_str::<Value>(line).unwrap()["number"].as_u64().unwrap();
     lines.lines().map(number).collect()
@@ -197,7 +203,13 @@ async fn a_secured_group_is_restored_with_its_key_and_nobody_else_gets_or_forges
     }
     assert_ends(restore(&cluster, &["--from", &from]), false, "pass --cluster-key");
     let local = text(&cluster.datanodes[0].dir);
-    assert_ends(restore(&cluster, &["--from", local]), true, "--reset-security");
+    assert_ends(restore(&cluster, &["--from", local]), false, "may not be the newest");
+    let number = &listed_from(&cluster, local)[0].to_string();
+    assert_ends(
+        restore(&cluster, &["--from", local, "--number", number]),
+        true,
+        "--reset-security",
+    );
 
     // A compromised datanode passes an intact backup off as a newer one.
     let genuine = files_in(&cluster.datanodes[0].dir).pop().unwrap();
@@ -261,6 +273,79 @@ async fn a_namenode_that_formatted_itself_serves_nothing_until_a_datanode_has_jo
     cluster.add_datanode("/r1");
     cluster.wait_until_live(1).await;
     cluster.doldam_ok(&["ls", "/"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_new_datanode_does_not_outweigh_those_of_the_lost_cluster() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.namenode.kill();
+    fs::remove_dir_all(&cluster.namenodes[0].dir).unwrap();
+    cluster.namenode.restart();
+    cluster.add_datanode("/r1");
+    let refuses = || async {
+        run(&cluster, &["--timeout", "1s", "ls", "/"])
+            .1
+            .contains("most datanodes belong")
+            .then_some(())
+    };
+    cluster.until("the namenode refuses", refuses).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_directory_that_returns_leaves_the_backup_of_the_restored_one() {
+    let mut cluster = Cluster::start(2).await;
+    write(&cluster, 1).await;
+    assert!(cluster.namenode.stop());
+    // The old directory gets the higher journal index.
+    cluster.namenode.restart();
+    let client = cluster.client().await;
+    for number in 0..20 {
+        client.mkdir(format!("/old-{number}"), false).await.unwrap();
+    }
+    cluster.namenode.kill();
+    let dir = cluster.namenodes[0].dir.clone();
+    let old = dir.with_extension("old");
+    fs::rename(&dir, &old).unwrap();
+    let from = cluster.datanodes[0].address.clone();
+    assert_ends(restore(&cluster, &["--from", &from]), true, "restored");
+    assert_serves(&mut cluster, &[1]).await;
+    write(&cluster, 2).await;
+    assert!(cluster.namenode.stop());
+    let abandoned = listed(&cluster)[0].to_string();
+
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&old, &dir).unwrap();
+    for round in 0..4 {
+        assert_serves(&mut cluster, &[1]).await;
+        cluster.client().await.mkdir(format!("/round-{round}"), false).await.unwrap();
+        assert!(cluster.namenode.stop());
+    }
+    assert_ends(restore(&cluster, &["--from", &from, "--number", &abandoned]), true, "restored");
+    assert_serves(&mut cluster, &[1, 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_stops_under_load_has_backed_up_every_acknowledged_change() {
+    let mut cluster = Cluster::start_as(Layout::new(2).namenodes(3)).await;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await;
+    let client = cluster.client().await;
+    let acknowledged = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&acknowledged);
+    let mut load = tokio::task::JoinSet::new();
+    load.spawn(async move {
+        while client.mkdir(format!("/{}", counter.load(SeqCst) + 1), false).await.is_ok() {
+            counter.fetch_add(1, SeqCst);
+        }
+    });
+    let has_begun = || async { (acknowledged.load(SeqCst) > 0).then_some(()) };
+    cluster.until("a change is acknowledged", has_begun).await;
+    for member in (0..3).filter(|index| *index != leader).chain([leader]) {
+        assert!(cluster.server(member).stop());
+    }
+    load.shutdown().await;
+    assert_ends(restore(&cluster, &["--from", &cluster.datanodes[0].address]), true, "restored");
+    assert_serves(&mut cluster, &[]).await;
+    cluster.client().await.stat(format!("/{}", acknowledged.load(SeqCst))).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,9 +5,9 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
 use doldam_proto::wire::KeyringRecord;
+use doldam_runtime::Seams;
 use doldam_runtime::disk::{Disk, create_dir_durably, make_private};
 use doldam_runtime::security::secret_file;
 use tracing::warn;
@@ -18,7 +18,8 @@ use crate::directory::{
     CLUSTER_KEY_FILE, JOURNAL_DIR, LOCK_FILE, RECOVERED_FILE, STORE_DIR, StartError, history_file,
     identity, mark_recovered,
 };
-use crate::engine::records::{meta, security};
+use crate::engine::records::{format, meta, security};
+use crate::engine::tables::Table;
 use crate::journal::{self, JournalOptions};
 use crate::store::{Store, StoreBuilder};
 
@@ -66,12 +67,13 @@ pub enum KeyState {
 /// If the backup is damaged, the key does not fit it, `dir` is not empty or in use, or the disk fails. `dir` is then
 /// left without metadata.
 pub fn restore(
-    disk: &Arc<dyn Disk>,
+    seams: &Seams,
     path: &Path,
     dir: &Path,
     cluster_key: Option<&Path>,
     progress: &dyn Fn(u64),
 ) -> Result<Restored, BackupError> {
+    let disk = &seams.disk;
     let mut reader = BackupReader::open(disk.as_ref(), path)?;
     let keys = cluster_key
         .map(|path| {
@@ -86,7 +88,7 @@ pub fn restore(
     // Check again, because another process may have used the directory before it was locked.
     require_empty(disk.as_ref(), dir)?;
     let key =
-        fill(disk, &mut reader, dir, keys, progress).inspect_err(|_| undo(disk.as_ref(), dir))?;
+        fill(seams, &mut reader, dir, keys, progress).inspect_err(|_| undo(disk.as_ref(), dir))?;
     Ok(Restored { info: reader.info(), key })
 }
 
@@ -142,17 +144,18 @@ fn require_empty(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
 }
 
 fn fill(
-    disk: &Arc<dyn Disk>,
+    seams: &Seams,
     reader: &mut BackupReader,
     dir: &Path,
     keys: Option<SavedKeys<'_>>,
     progress: &dyn Fn(u64),
 ) -> Result<KeyState, BackupError> {
+    let disk = &seams.disk;
     let [store_dir, journal_dir] = [STORE_DIR, JOURNAL_DIR].map(|name| dir.join(name));
     for path in [&store_dir, &journal_dir] {
         create_dir_durably(disk.as_ref(), path).map_err(BackupError::io("create", path))?;
     }
-    let store = build_store(disk, reader, &store_dir, progress)?;
+    let store = build_store(seams, reader, &store_dir, progress)?;
     let membership = meta::membership(&store).map_err(StartError::from)?;
     let secrets =
         security::get(&store).map_err(StartError::from)?.and_then(|record| record.secrets);
@@ -170,16 +173,22 @@ fn fill(
     Ok(key)
 }
 
-/// Builds a store from the remaining chunks in the empty directory `dir`.
+/// Builds a store from the remaining chunks in the empty directory `dir`. It begins a new history, because later
+/// backups of the old one may exist.
 fn build_store(
-    disk: &Arc<dyn Disk>,
+    seams: &Seams,
     reader: &mut BackupReader,
     dir: &Path,
     progress: &dyn Fn(u64),
 ) -> Result<Store, BackupError> {
-    let builder = StoreBuilder::create(disk, dir, reader.info().index);
+    let builder = StoreBuilder::create(&seams.disk, dir, reader.info().index);
     let mut builder = builder.map_err(StartError::from)?;
     read_all(reader, progress, |records| Ok(builder.add(records).map_err(StartError::from)?))?;
+    let record =
+        |key: &'static [u8], value: &[u8]| (Table::Meta, key.into(), value.to_vec().into());
+    let history = record(meta::HISTORY, &seams.random.next_u64().to_be_bytes());
+    let version = record(format::KEY, &format::NEWEST.to_be_bytes());
+    builder.add(vec![version, history]).map_err(StartError::from)?;
     Ok(builder.finish().map_err(StartError::from)?)
 }
 

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use doldam_proto::id::{ClusterId, JournalIndex};
+use doldam_runtime::Seams;
 use doldam_runtime::disk::{Disk, RealDisk};
 
 use super::export::Exporter;
 use super::schedule::BackupDirectory;
 use super::*;
+use crate::engine::records::meta;
 use crate::engine::tables::{Change, Changes, Table, Tables};
 use crate::journal::Replay;
 use crate::store::{Store, StoreOptions};
@@ -81,9 +83,14 @@ fn a_restore_has_the_pinned_state_whatever_happens_to_the_store_meanwhile() {
     assert!(parts.len() > 3, "the records span several chunks");
     let (file, target) = (dir.path().join("backup"), dir.path().join("restored"));
     std::fs::write(&file, parts.concat()).unwrap();
-    assert_eq!(restore(&disk(), &file, &target, None, &|_| ()).unwrap().info, INFO);
+    assert_eq!(restore(&Seams::system(), &file, &target, None, &|_| ()).unwrap().info, INFO);
     let restored = open(&target.join("store"));
-    assert!(dump(&restored) == expected);
+    let mut found = dump(&restored);
+    found.retain(|(table, key, _)| {
+        *table != Table::Meta || ![meta::HISTORY, b"format"].contains(&&key[..])
+    });
+    assert!(found == expected);
+    assert_ne!(meta::history(&restored).unwrap(), 0);
     let journal = Replay::open(disk(), &target.join("journal"), restored.applied_index().next());
     let mut journal = journal.unwrap();
     assert!(journal.next_record().unwrap().is_none());
@@ -117,14 +124,14 @@ fn a_failed_restore_leaves_nothing_and_a_used_directory_is_not_touched() {
     let (good, file) = (small_backup(dir.path(), INFO), dir.path().join("backup"));
     let target = dir.path().join("restored");
     std::fs::write(&file, &good[..good.len() - 1]).unwrap();
-    let refused = restore(&disk(), &file, &target, None, &|_| ());
+    let refused = restore(&Seams::system(), &file, &target, None, &|_| ());
     assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
 
     std::fs::write(&file, good).unwrap();
-    restore(&disk(), &file, &target, None, &|_| ()).unwrap();
-    let refused = restore(&disk(), &file, &target, None, &|_| ());
+    restore(&Seams::system(), &file, &target, None, &|_| ()).unwrap();
+    let refused = restore(&Seams::system(), &file, &target, None, &|_| ());
     assert!(matches!(refused, Err(BackupError::NotEmpty { .. })), "{refused:?}");
-    assert_eq!(dump(&open(&target.join("store"))).len(), 6);
+    assert_eq!(dump(&open(&target.join("store"))).len(), 6 + 2);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! A backup's number exceeds every number that the live datanodes know. After its holders have synced it, all other
 //! live datanodes get a notice. So any datanode can tell a restore which backup is the newest, and where it is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,9 +28,9 @@ use super::link::{Link, LinkError};
 use super::{Backups, seal_purpose};
 use crate::backup::BackupStream;
 use crate::control::shared_state::ClusterState;
-use crate::engine::backup_plan::{BackupPlan, Newest, Situation};
+use crate::engine::backup_plan::{BackupPlan, COPIES_MIN, Newest, Situation};
 use crate::engine::cluster::Mode;
-use crate::engine::namespace::view::ReservedIdRanges;
+use crate::engine::records::meta;
 use crate::metrics::Metrics;
 use crate::role::Role;
 use crate::security::SecurityError;
@@ -39,7 +39,7 @@ use crate::setup::Setup;
 const TICK: Duration = Duration::from_secs(1);
 /// The number of datanodes that are surveyed or notified concurrently.
 const QUERIES_MAX: usize = 32;
-/// The most backups that are protected from earlier restores.
+/// The most backups that are kept because the metadata does not descend from them.
 const PROTECTED_MAX: usize = 4;
 /// The consecutive failures from which they are reported. One is normal when a datanode has just failed.
 const FAILURES_REPORTED: u32 = 2;
@@ -86,7 +86,10 @@ pub(super) struct Keeper {
     plan: BackupPlan,
     /// The last command before this leadership.
     first_index: JournalIndex,
+    history: u64,
     newest: Option<BackupDescriptor>,
+    /// The numbers of the last backups of other histories. Their files may be in no other metadata.
+    protected: BTreeSet<u64>,
 }
 
 impl Keeper {
@@ -95,8 +98,12 @@ impl Keeper {
         backups: Arc<Backups>,
         cluster_state: Arc<ClusterState>,
     ) -> Self {
+        let (history, first_index) = backups.driver.peek(|tables| Ok(meta::history(tables)?));
         Self {
-            first_index: backups.driver.peek(|_| Ok(())).1,
+            first_index,
+            // The error can be ignored, because a store failure already stops the process.
+            history: history.unwrap_or_default(),
+            protected: BTreeSet::new(),
             backups,
             cluster_state,
             role: Arc::clone(&setup.role),
@@ -150,16 +157,23 @@ impl Keeper {
         let known = self.plan.newest().map(|newest| newest.holders.clone());
         let mut holders = known.unwrap_or_default();
         let mut failure = Some(RoundError::NoDatanodes);
+        let mut last_of_history = BTreeMap::new();
         let mut responses = self.query_all(live, |_| Kind::List(BackupRequest {}));
         while let Some((node, response)) = responses.next().await {
             let listed = match response {
-                Ok(response) => response.backups.into_iter().next().unwrap_or_default(),
+                Ok(response) => response.backups,
                 Err(cause) => {
                     failure = failure.and(Some(cause.into()));
                     continue;
                 }
             };
             failure = None;
+            let backups = listed.iter().filter_map(|listed| listed.backup.as_ref());
+            for backup in backups.filter(|backup| !self.descends_from(backup)) {
+                let last: &mut u64 = last_of_history.entry(backup.history).or_default();
+                *last = backup.number.max(*last);
+            }
+            let listed = listed.into_iter().next().unwrap_or_default();
             if listed.backup.as_ref().map(rank) > newest.as_ref().map(rank) {
                 newest.clone_from(&listed.backup);
                 holders.clear();
@@ -177,9 +191,20 @@ impl Keeper {
             self.backups.driver.confirm(self.backups.driver.ticket()).await?;
         }
         if let Some(newest) = newest {
+            self.protected.extend(last_of_history.values().chain(&newest.protected));
+            while self.protected.len() > PROTECTED_MAX {
+                self.protected.pop_first();
+            }
             self.learn(newest, holders);
         }
         Ok(())
+    }
+
+    /// Returns whether the metadata is a later state of `backup`. An old copy of a namenode's directory has the same
+    /// history as the backups after it, but a lower index.
+    fn descends_from(&self, backup: &BackupDescriptor) -> bool {
+        backup.epoch == self.backups.driver.epoch().0
+            || (backup.history == self.history && backup.index <= self.first_index.0)
     }
 
     fn learn(&mut self, backup: BackupDescriptor, holders: BTreeSet<NodeId>) {
@@ -192,7 +217,8 @@ impl Keeper {
             _ => (Duration::from_millis(wall_ms.saturating_sub(backup.created_ms)), now),
         };
         // A backup that no datanode holds any longer does not count.
-        let counts = (is_own || backup.index == self.first_index.0) && !holders.is_empty();
+        let is_start = self.descends_from(&backup) && backup.index == self.first_index.0;
+        let counts = (is_own || is_start) && !holders.is_empty();
         let index = counts.then_some(JournalIndex(backup.index));
         self.plan.learn(Some(Newest { index, holders, bytes: backup.bytes, age, seen_at }));
         self.newest = Some(backup);
@@ -235,7 +261,7 @@ impl Keeper {
                 Err(cause) => failure = cause.into(),
             }
         }
-        if stored.len() < holders.len().clamp(1, 2) {
+        if stored.len() < holders.len().clamp(1, COPIES_MIN) {
             return Err(failure);
         }
         let BackupDescriptor { number, index, bytes, .. } = backup;
@@ -272,7 +298,8 @@ impl Keeper {
             epoch: driver.epoch().0,
             created_ms: security.seams.clock.wall_ms(),
             holders: holders.iter().map(|holder| self.holder(*holder)).collect(),
-            protected: self.protected().await?,
+            protected: self.protected.iter().copied().collect(),
+            history: self.history,
             cluster_key: secrets.as_ref().map_or(0, |secrets| secrets.cluster_key),
             authority: secrets.map(|Secrets { cluster_key, authorities, .. }| Secrets {
                 cluster_key,
@@ -281,19 +308,6 @@ impl Keeper {
             }),
             ..BackupDescriptor::default()
         })
-    }
-
-    /// Returns the backups that are newer than restored metadata. They stay as long as the replicas of their files.
-    async fn protected(&self) -> Result<Vec<u64>, FsError> {
-        let driver = &self.backups.driver;
-        let keeps_orphans =
-            driver.read(|tables| Ok(ReservedIdRanges::of(tables)?.keeps_any())).await?;
-        let Some(newest) = self.newest.as_ref().filter(|_| keeps_orphans) else {
-            return Ok(Vec::new());
-        };
-        let is_ahead = newest.epoch != driver.epoch().0 && newest.index > self.first_index.0;
-        let numbers = newest.protected.iter().copied().chain(is_ahead.then_some(newest.number));
-        Ok(numbers.take(PROTECTED_MAX).collect())
     }
 
     /// Tells the datanodes `others` about `backup`. One that is leaving the cluster deletes all its backups.
@@ -344,6 +358,7 @@ impl Keeper {
     /// Updates the report and the metrics after a round.
     fn publish(&mut self, failure: Option<RoundError>) {
         let mut status = self.backups.status.lock();
+        status.last_failure = failure.as_ref().map(|failure| with_causes(failure));
         if let Some(failure) = failure {
             self.plan.note_failure(self.cluster_state.now());
             let cause = with_causes(&failure);

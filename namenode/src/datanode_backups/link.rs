@@ -71,7 +71,9 @@ impl Link {
         let response: BackupResponse = self.0.recv_message().await?;
         let Some(failure) = response.failure else { return Ok(response) };
         let why = match failure.code() {
-            Code::BadRequest => "it does not know this request; upgrade it".to_owned(),
+            Code::BadRequest => {
+                format!("{}; if it is older than 0.2.0, upgrade it", failure.message)
+            }
             _ => failure.message,
         };
         Err(LinkError::Refused { datanode: self.0.peer().to_owned(), why })

@@ -278,7 +278,7 @@ fn start_threads(
         turns: Mutex::default(),
         failed: AtomicBool::new(false),
         last_change: AtomicU64::new(0),
-        refuses_changes: AtomicBool::new(false),
+        refuses_until_ms: AtomicU64::new(0),
         tasks: tasks.clone(),
         metrics,
         seams,

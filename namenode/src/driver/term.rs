@@ -86,7 +86,7 @@ impl Term {
             turns: Mutex::default(),
             failed: AtomicBool::new(false),
             last_change: AtomicU64::new(0),
-            refuses_changes: AtomicBool::new(false),
+            refuses_until_ms: AtomicU64::new(0),
             tasks: parts.tasks,
             metrics: parts.metrics,
         };

@@ -17,6 +17,8 @@ use super::cluster::{Cluster, Liveness, Session};
 
 /// The number of datanodes that hold each backup.
 const COPIES: usize = 3;
+/// With fewer holders, a backup has failed, unless the cluster has no other datanode.
+pub(crate) const COPIES_MIN: usize = 2;
 /// The delay of a round, in which related changes and the datanodes of a starting cluster arrive.
 const SETTLE: Duration = Duration::from_secs(3);
 const PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -199,10 +201,12 @@ impl BackupPlan {
         let staying = situation.datanodes.iter().filter(|node| {
             holders.contains(&node.id) && node.liveness.is_present() && node.is_in_service
         });
+        let staying = staying.count();
         let is_spare = |node: &Datanode<'_>| {
-            node.is_in_service && !holders.contains(&node.id) && !self.is_shunned(node)
+            let is_worth_trying = staying < COPIES_MIN || !self.is_shunned(node);
+            node.is_in_service && !holders.contains(&node.id) && is_worth_trying
         };
-        staying.count() < COPIES && situation.live().any(is_spare)
+        staying < COPIES && situation.live().any(is_spare)
     }
 
     fn age(&self, now: Uptime) -> Duration {

@@ -163,7 +163,7 @@ fn is_loopback(address: SocketAddr) -> bool {
 /// Fails if the connection breaks.
 pub async fn respond_and_linger(mut stream: BoxStream, response: &[u8]) -> io::Result<()> {
     stream.write_all(response).await?;
-    stream.flush().await?;
+    stream.shutdown().await?;
     copy(&mut stream, &mut sink()).await.map(drop)
 }
 

@@ -240,11 +240,9 @@ impl BackupSource {
     }
 }
 
-/// Asks the leader to back up the latest changes, and waits for that. `node_id` is the stopping datanode, or 0 for a
-/// namenode. The leader reports a failed backup itself.
-pub async fn request_before_stop(leader: Channel, node_id: u32) {
+/// Asks the leader to back up the latest changes, and waits for that. The leader reports a failed backup itself.
+pub async fn request_before_stop(leader: Channel, mut request: BackUpBeforeStopRequest) {
     let mut client = BackupServiceClient::new(leader);
-    let mut request = BackUpBeforeStopRequest { node_id, round: 0 };
     loop {
         match timeout(STOP_CALL_TIMEOUT, client.back_up_before_stop(request)).await {
             Ok(Ok(response)) if response.get_ref().round == 0 => return,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use doldam_runtime::access::REFUSAL;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -84,7 +85,9 @@ pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResul
         Err(_elapsed) => return Err(unmet(&args.http, &format!("no response within {limit:?}"))),
     };
     let Some((healthy, details)) = parse(&answer) else {
-        return Err(unmet(&args.http, "the response is not a health page"));
+        let is_refused = answer.starts_with(b"HTTP/1.1 403");
+        let why = if is_refused { REFUSAL } else { "the response is not a health page" };
+        return Err(unmet(&args.http, why));
     };
     if args.synced && healthy {
         check_synced(&args.http, &details)?;

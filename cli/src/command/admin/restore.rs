@@ -88,11 +88,11 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
     session.progress.start("restore");
     session.progress.expect_file(bytes);
     let progress = session.progress.start_file(&file.display().to_string(), Some(bytes));
-    let disk = session.seams.disk.clone();
+    let seams = session.seams.clone();
     let advance = progress.advance();
     let target = dir.clone();
     let restored =
-        in_thread(move || restore(&disk, &file, &target, cluster_key.as_deref(), &*advance));
+        in_thread(move || restore(&seams, &file, &target, cluster_key.as_deref(), &*advance));
     let Restored { info, key } = restored.await.map_err(backup_error)?;
     progress.done();
     session.progress.finish();

@@ -10,6 +10,7 @@ use doldam_namenode::backup::{BackupError, restore, verify_file};
 use doldam_namenode::directory::identity::IdentityError;
 use doldam_namenode::engine::invariant;
 use doldam_namenode::verify::verify;
+use doldam_runtime::Seams;
 use doldam_runtime::disk::Disk;
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
@@ -124,9 +125,15 @@ impl fmt::Display for VerifiedRecord {
 pub(crate) async fn run(session: &mut Session, args: VerifyArgs) -> CommandResult {
     let VerifyArgs { path, checksums_only } = args;
     let is_dir = path.metadata().map_err(CommandError::local("read", &path))?.is_dir();
-    let (disk, checked) = (session.seams.disk.clone(), path.clone());
-    let check = if is_dir { check_directory } else { check_backup };
-    let mut record = in_thread(move || check(&disk, &checked, !checksums_only)).await?;
+    let (seams, checked) = (session.seams.clone(), path.clone());
+    let check = move || {
+        if is_dir {
+            check_directory(&seams.disk, &checked, !checksums_only)
+        } else {
+            check_backup(&seams, &checked, !checksums_only)
+        }
+    };
+    let mut record = in_thread(check).await?;
     (record.path, record.intact) = (path.display().to_string(), record.problems.is_empty());
     session.output.ignore_closed_pipe();
     session.output.record(&record)?;
@@ -134,11 +141,11 @@ pub(crate) async fn run(session: &mut Session, args: VerifyArgs) -> CommandResul
 }
 
 fn check_backup(
-    disk: &Arc<dyn Disk>,
+    seams: &Seams,
     path: &Path,
     invariants: bool,
 ) -> Result<VerifiedRecord, CommandError> {
-    let info = match verify_file(disk.as_ref(), path, &|_bytes| ()) {
+    let info = match verify_file(seams.disk.as_ref(), path, &|_bytes| ()) {
         Ok(info) => info,
         Err(error @ BackupError::Damaged { .. }) => return Ok(damaged(&error)),
         Err(error) => return Err(backup_error(error)),
@@ -147,8 +154,8 @@ fn check_backup(
     if invariants {
         let scratch = tempfile::tempdir()
             .map_err(CommandError::local("create a directory in", std::env::temp_dir()))?;
-        restore(disk, path, scratch.path(), None, &|_bytes| ()).map_err(backup_error)?;
-        record = check_directory(disk, scratch.path(), true)?;
+        restore(seams, path, scratch.path(), None, &|_bytes| ()).map_err(backup_error)?;
+        record = check_directory(&seams.disk, scratch.path(), true)?;
     }
     (record.cluster_id, record.journal_index) =
         (Some(info.cluster.to_string()), Some(info.index.0));

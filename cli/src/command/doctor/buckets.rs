@@ -5,11 +5,13 @@ use doldam_web::{Alarm, Severity};
 use futures::TryStreamExt;
 
 use super::findings::alarm;
-use crate::command::public::is_readable_by_all;
+use crate::command::public::is_open_to_all;
 use crate::output::size::counted;
 
 /// The maximum number of buckets that the finding names.
 const NAMES_MAX: usize = 100;
+/// Hadoop's directories in the root, which all users must be able to enter.
+const SHARED: [&str; 2] = ["tmp", "user"];
 
 /// Returns a notice that names such buckets in `root`. They may be shared on purpose, so it is not a warning.
 pub(super) async fn check(client: &Client, root: &FsPath) -> Result<Option<Alarm>, ClientError> {
@@ -23,7 +25,11 @@ pub(super) async fn check(client: &Client, root: &FsPath) -> Result<Option<Alarm
             Err(error) if error.is_not_found() => return Ok(None),
             Err(error) => return Err(error),
         };
-        if entry.is_dir() && doldam_s3::is_bucket_name(&entry.path) && is_readable_by_all(&entry) {
+        let is_bucket = entry.is_dir() && doldam_s3::is_bucket_name(&entry.path);
+        if is_bucket
+            && is_open_to_all(&entry)
+            && !(root.is_root() && SHARED.contains(&&*entry.path))
+        {
             count += 1;
             if names.len() < NAMES_MAX {
                 names.push(format!("{}/{}", root.as_str().trim_end_matches('/'), entry.path));

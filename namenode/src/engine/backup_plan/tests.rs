@@ -108,3 +108,22 @@ fn each_failure_lengthens_the_pause_before_the_next_attempt() {
     }
     assert_eq!(world.run(50, false), [40]);
 }
+
+#[test]
+fn a_holder_that_failed_is_tried_again_only_while_the_backup_has_one_copy() {
+    for (holders, is_needed) in [(&[1][..], true), (&[1, 2], false)] {
+        let mut world = World::of_four(0);
+        world.plan.begin_survey(&world.situation);
+        for failed in (1..=4).filter(|id| !holders.contains(id)) {
+            world.plan.note_transfer(NodeId(failed), false);
+        }
+        world.plan.learn(Some(Newest {
+            index: Some(world.situation.last_change),
+            holders: holders.iter().copied().map(NodeId).collect(),
+            bytes: 0,
+            age: Duration::ZERO,
+            seen_at: Uptime::ZERO,
+        }));
+        assert_eq!(world.plan.needs_backup(&world.situation), is_needed, "{holders:?}");
+    }
+}

@@ -13,6 +13,7 @@
 //! - `upload/` and an inode id (8 bytes): the value of `upload_ms` when that multipart upload began.
 //! - `lifecycle/` and an inode id (8 bytes): no value. It indexes the directories that have lifecycle rules.
 //! - `links`: no value. The first symbolic link sets it.
+//! - `history`: a random u64 that the latest restore chose. Absent if the metadata was never restored.
 //! - `self_formatted`: no value. Present if the namenode created this cluster because it found its directory empty.
 
 use std::ops::Bound;
@@ -37,6 +38,7 @@ const UPLOAD_MS: &[u8] = b"upload_ms";
 const UPLOAD: &[u8] = b"upload/";
 const LINKS: &[u8] = b"links";
 const SELF_FORMATTED: &[u8] = b"self_formatted";
+pub(crate) const HISTORY: &[u8] = b"history";
 
 /// Returns the cluster id, or `None` if the namespace is not formatted yet.
 pub(crate) fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> {
@@ -220,6 +222,12 @@ pub(crate) fn is_self_formatted(tables: &dyn Tables) -> Result<bool, StoreError>
 pub(crate) fn put_self_formatted(set: &mut WriteSet<'_>) -> Result<(), StoreError> {
     set.put(Table::Meta, SELF_FORMATTED, Bytes::new());
     format::raise(set, format::SAFE_DEFAULTS)
+}
+
+/// Returns the id that the latest restore gave to this metadata and its later states, or 0.
+pub(crate) fn history(tables: &dyn Tables) -> Result<u64, StoreError> {
+    let value = tables.get(Table::Meta, HISTORY)?;
+    value.map_or(Ok(0), |value| exactly(Table::Meta, &value).map(u64::from_be_bytes))
 }
 
 /// Returns whether `key` names a record that changes in an idle cluster too: a clock, a position or the counters.

@@ -94,12 +94,7 @@ pub(super) async fn download(
     dir: &Path,
 ) -> Result<TempPath, CommandError> {
     let catalog = search(session, args, cluster_key).await?;
-    let is_wanted = |backup: &&FoundBackup| {
-        args.number.is_none_or(|number| number == backup.descriptor().number)
-    };
-    let backup = catalog.backups().find(is_wanted).ok_or_else(|| {
-        CommandError::request("the datanodes have no backup with that number", "see --list")
-    })?;
+    let backup = choose(&catalog, args.number)?;
     prepare_target(session.seams.disk.as_ref(), dir).map_err(backup_error)?;
     let path = dir.join(DOWNLOAD_NAME);
     let download = TempPath::try_from_path(&path).map_err(CommandError::local("create", &path))?;
@@ -120,6 +115,40 @@ pub(super) async fn download(
     progress.done();
     session.progress.finish();
     Ok(download)
+}
+
+/// Returns the backup with `number`, or else the newest, unless unreachable datanodes may well have a newer one.
+fn choose(catalog: &Catalog, number: Option<u64>) -> Result<&FoundBackup, CommandError> {
+    let is_wanted =
+        |backup: &&FoundBackup| number.is_none_or(|number| number == backup.descriptor().number);
+    let backup = catalog.backups().find(is_wanted).ok_or_else(|| {
+        CommandError::request("the datanodes have no backup with that number", "see --list")
+    })?;
+    let found = backup.descriptor();
+    let is_rival = |other: &FoundBackup| {
+        other.descriptor().number == found.number && other.descriptor().history != found.history
+    };
+    if catalog.backups().any(is_rival) {
+        return Err(CommandError::request(
+            format!("two different backups have the number {}", found.number),
+            "see --list, and restore the file from the directory `backups` of a datanode that has it",
+        ));
+    }
+    let has_majority = 2 * backup.copies().len() > found.holders.len();
+    if number.is_none() && !has_majority && !catalog.failures().is_empty() {
+        return Err(CommandError::request(
+            format!(
+                "backup {} of {} may not be the newest, because too few of its holders could be searched",
+                found.number,
+                utc(found.created_ms)
+            ),
+            format!(
+                "start the skipped datanodes or name their directories; to accept this backup, pass --number {}",
+                found.number
+            ),
+        ));
+    }
+    Ok(backup)
 }
 
 /// Returns a catalog with at least one backup.

@@ -8,7 +8,7 @@
 //!    the request grants stays. A replacement that loses an entry passes to its writer, unless its owner can read the
 //!    source and its writer can still read it.
 //! 4. Of a local source, only the mode is known. In a replacement, the group and others lose their rights if that mode
-//!    does not let them read. The file passes to its writer if the writer could then not read it.
+//!    does not let them read. A writer who could then not read it is refused, instead of taking it over.
 
 use doldam_proto::FsError;
 use doldam_proto::acl::{Acl, AclChange, AclEntry, AclKind, AclScope};
@@ -166,7 +166,7 @@ pub(crate) fn decide(
                 copy
             }
             None => match access.source_mode {
-                Some(mode) => limited_to_mode(txn, old, mode, &record.owner),
+                Some(mode) => limited_to_mode(txn, old, mode)?,
                 None => old,
             },
         }
@@ -189,22 +189,26 @@ pub(crate) fn decide(
     Ok(())
 }
 
-/// Returns the record of the file `old` after `writer` has replaced it with a local file that has `source_mode`.
+/// Returns the record of the file `old` after it is replaced with a local file that has `source_mode`.
 fn limited_to_mode(
     txn: &Transaction<'_>,
     mut old: InodeRecord,
     source_mode: u32,
-    writer: &str,
-) -> InodeRecord {
+) -> Result<InodeRecord, FsError> {
     let before = old.permissions.and_then(Permissions::new).unwrap_or(Permissions::OLD_FILE);
     let after = before.for_content_of(source_mode);
     if after != before {
         old.permissions = Some(after.bits());
         if !may_read(txn.caller(), &old) {
-            writer.clone_into(&mut old.owner);
+            let why = format!(
+                "it belongs to {}, and a copy of a private file would lock you out of it. Let the group or others \
+                 read the source, or delete the file first",
+                old.owner
+            );
+            return Err(FsError::NotAllowed { path: old.name, why });
         }
     }
-    old
+    Ok(old)
 }
 
 /// Adds the rights of a canned ACL to a private file or directory. Other users lose any further rights.

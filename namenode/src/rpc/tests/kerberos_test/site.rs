@@ -164,7 +164,7 @@ impl Site {
         let [new, old, file] = ["namenode", "old", "backup"].map(|name| dir.join(name));
         std::fs::rename(&new, &old).unwrap();
         std::fs::write(&file, backup).unwrap();
-        crate::backup::restore(&Seams::system().disk, &file, &new, None, &drop).unwrap();
+        crate::backup::restore(&Seams::system(), &file, &new, None, &drop).unwrap();
         std::fs::create_dir_all(new.join("security")).unwrap();
         for name in ["security/cluster.key", ADMIN_CREDENTIALS] {
             std::fs::copy(old.join(name), new.join(name)).unwrap();

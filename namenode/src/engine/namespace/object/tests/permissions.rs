@@ -85,7 +85,6 @@ fn a_file_gets_its_permissions_when_it_becomes_visible() {
         ("new", upload(0o600), vec![defaults()], "bob:staff 600 group:web:rw-"),
         ("old", upload(0o644), vec![], "ann:team 664"),
         ("old", upload(0o640), vec![], "ann:team 660"),
-        ("old", upload(0o600), vec![], "bob:team 600"),
         ("new", copy(), vec![], "bob:staff 644"),
         ("new", copy(), vec![source(0o640)], "bob:staff 640"),
         ("new", copy(), vec![source(0o640), chown("/b/source", "", "team")], "bob:staff 600"),
