@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use doldam_proto::security::ServerRole;
 use doldam_proto::wire::backup_operation::Kind;
@@ -29,8 +28,6 @@ use crate::node::Node;
 use crate::stream::{After, refuse};
 
 const PARTIAL_SUFFIX: &str = ".partial";
-/// Numbers the incoming files, so that an abandoned transfer cannot write to the file of the next one.
-static TRANSFERS: AtomicU64 = AtomicU64::new(0);
 
 /// Serves one request about backups.
 pub(crate) async fn serve(
@@ -146,7 +143,8 @@ impl Backups<'_> {
 
     async fn store(self, connection: &mut BlockConnection) -> Result<(), Failure> {
         let (shelf, bytes_max) = self.roomiest()?;
-        let number = TRANSFERS.fetch_add(1, Ordering::Relaxed);
+        // An abandoned transfer must not write to the file of the next one.
+        let number = self.0.seams.random.next_u64();
         let partial = shelf.dir().join(format!("{number}{PARTIAL_SUFFIX}"));
         let disk = Arc::clone(&self.0.seams.disk);
         let stored = async {
