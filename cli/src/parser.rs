@@ -85,8 +85,8 @@ impl Cli {
 
     fn from_arguments(arguments: Vec<OsString>) -> Result<Self, clap::Error> {
         if arguments.iter().any(|argument| is_secret(&argument.to_string_lossy())) {
-            let why = "an argument is an access key or a join token, which messages and logs would repeat. Save it in a \
-                       file, and pass that. To revoke it, see `doldam admin key ls` or `doldam admin security \
+            let why = "an argument is an access key or a join token, which messages and logs would repeat. Save it in \
+                       a file, and pass that. To revoke it, see `doldam admin key ls` or `doldam admin security \
                        revoke-join-tokens`\n";
             return Err(clap::Error::raw(ErrorKind::InvalidValue, why));
         }

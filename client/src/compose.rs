@@ -261,7 +261,7 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
         }
         let made = compose_on_all_targets(write, &block, &pieces, &mut tried).await;
         // A replica that is hard-linked to the source block is not read or verified, so it may be corrupt. A single
-        // such replica is therefore not enough. Nor is any other if a further attempt may reach the minimum replication.
+        // such replica is therefore not enough. Nor is any other if another attempt may reach the minimum replication.
         let is_one_enough =
             !is_shared && (block.targets.len() == 1 || attempts + 1 == attempts_max);
         let nodes = match made {

@@ -24,7 +24,7 @@ pub struct BackupReport {
     pub on_datanodes: bool,
     /// Whether the leader backs up to its `backup_dir`.
     pub in_directory: bool,
-    /// When the newest backup on the datanodes was taken, in milliseconds since the Unix epoch; `None` if none is known.
+    /// When the newest backup on the datanodes was taken, in milliseconds since the Unix epoch; `None` if unknown.
     pub created_ms: Option<u64>,
     /// The number of datanodes that hold that backup.
     pub copies: u32,

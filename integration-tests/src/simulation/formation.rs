@@ -176,7 +176,8 @@ async fn lose_disk(fleet: &Fleet, number: usize) -> Result<(), Violation> {
     let failed = |error: doldam_client::ClientError| Violation::new(REJOINS, with_causes(&error));
     fleet.start_all();
     require_group(fleet).await?;
-    fleet.connect().await.map_err(failed)?.mkdir("/kept", false).await.map_err(failed)?;
+    // Without a datanode, no file can be the change that must survive.
+    fleet.connect().await.map_err(failed)?.set_safe_mode(true).await.map_err(failed)?;
     fleet.wipe(number);
     if fleet.options.seed.is_multiple_of(2) {
         // The partition outlasts every timeout of a join.
@@ -197,8 +198,8 @@ async fn lose_disk(fleet: &Fleet, number: usize) -> Result<(), Violation> {
     }
     fleet.connect().await.map_err(failed)?.remove_member(&address).await.map_err(failed)?;
     require_group(fleet).await?;
-    fleet.connect().await.map_err(failed)?.stat("/kept").await.map_err(failed)?;
-    Ok(())
+    let status = fleet.connect().await.map_err(failed)?.cluster_status().await.map_err(failed)?;
+    if status.safe_mode { Ok(()) } else { Err(Violation::new(REJOINS, "a change was lost")) }
 }
 
 async fn lose_quorum(fleet: &Fleet) -> Result<(), Violation> {

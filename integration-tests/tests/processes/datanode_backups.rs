@@ -358,11 +358,9 @@ async fn the_stored_backups_of_all_releases_restore() {
         cluster.namenode.kill();
         assert_serves(&mut cluster, &[1, 2]).await;
         cluster.namenode.kill();
-        assert_ends(
-            restore(&cluster, &["--from", &cluster.datanodes[0].address]),
-            true,
-            "restored",
-        );
+        // Both have moved, so neither knows the other's address.
+        let from = format!("{},{}", cluster.datanodes[0].address, cluster.datanodes[1].address);
+        assert_ends(restore(&cluster, &["--from", &from]), true, "restored");
         assert_serves(&mut cluster, &[1, 2]).await;
     }
 }

@@ -278,6 +278,9 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
         let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
         // In the documented migration commands, this cluster also plays the old HDFS cluster.
         let line = line.replace("old:8020/logs", &format!("{}/projects", stage.cluster.address()));
+        let line = line.replace("10.0.0.2", &stage.cluster.datanodes[0].address);
+        let line = line.replace("/srv/doldam/namenode", "restored");
+        assert!(!line.contains("10.0.0."), "replace the sample address in: {line}");
         if line.contains("fsck") {
             stage.cluster.wait_until_healed("/").await;
         }

@@ -62,10 +62,10 @@ impl FirstDatanode {
     }
 }
 
-const OUTNUMBERED: &str = "the namenode formatted its empty directory, and serves no files while most datanodes belong to \
-                           another cluster. If the cluster is new, stop those. Otherwise the namenode's disk is not \
-                           mounted or was lost: stop the namenode, and mount the disk or see `doldam admin restore \
-                           --help`";
+const OUTNUMBERED: &str = "the namenode formatted its empty directory, and serves no files while most datanodes \
+                           belong to another cluster. If the cluster is new, stop those. Otherwise the namenode's \
+                           disk is not mounted or was lost: stop the namenode, and mount the disk or see \
+                           `doldam admin restore --help`";
 const WHY: &str = "the namenode formatted its empty directory, and serves no files until a datanode has joined. If the \
                    cluster is new, start a datanode. Otherwise the namenode's disk is not mounted or was lost: stop \
                    the namenode, and mount the disk or see `doldam admin restore --help`";

@@ -35,8 +35,8 @@ pub(crate) enum SecurityCommand {
     Require,
     /// Turn on a feature that is off by default.
     ///
-    /// The options are for `kerberos`. Repeat the command to change them. An option that you omit keeps its value. After
-    /// `deny kerberos`, only --realm must be given again.
+    /// The options are for `kerberos`. Repeat the command to change them. An option that you omit keeps its value.
+    /// After `deny kerberos`, only --realm must be given again.
     #[command(after_help = "\
 Examples:
   doldam admin security allow hadoop-tokens

@@ -131,7 +131,7 @@ async fn a_reader_follows_the_appends_of_other_clients_but_not_their_rewrites() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_survives_the_loss_of_a_datanode() {
-    let mut mount = Mount::start(2).await;
+    let mut mount = Mount::start(3).await;
     let data = b"1234567".repeat(50_000);
     let file = mount.open(ROOT, "f", false).await;
     mount.write(file, 0, &data[..200_000]).await.unwrap();

@@ -196,6 +196,8 @@ async fn an_empty_cluster_that_has_accepted_changes_stops_and_keeps_them() {
         cluster.server(member).kill();
     }
     fs::remove_dir_all(&cluster.namenodes[0].dir).unwrap();
+    // A namenode that formats itself accepts no change without a datanode.
+    assert!(cluster.namenode_command(0).arg("--format").output().unwrap().status.success());
     cluster.restart_alone(0);
     cluster.client().await.mkdir("/accepted", false).await.unwrap();
     cluster.server(1).restart();

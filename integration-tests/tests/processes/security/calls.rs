@@ -46,6 +46,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ),
     ("AdminService", "Activity ScaleNodes", &["superuser"]),
     ("BackupService", "Backup", &["superuser"]),
+    ("BackupService", "BackUpBeforeStop", &["namenode", "datanode"]),
     ("DatanodeService", "Register Heartbeat LocateStripe OfferParity", &["datanode"]),
     ("HadoopService", "Call", USERS),
     ("HadoopService", "ResumeBlock ReportBlock ExtendLogin", &["datanode"]),

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use doldam_integration_tests::cluster::port::ReservedPort;
 use doldam_integration_tests::cluster::process::{binary, clean_environment};
 
 use super::{curl, launch, start, wait_for_log};
@@ -10,8 +11,12 @@ use super::{curl, launch, start, wait_for_log};
 async fn the_lifecycle_rules_of_a_deleted_user_stop_on_a_permissive_cluster() {
     let cluster = start(0, "").await;
     std::fs::write(cluster.folder().join("c"), "namenode.lifecycle_interval = '100ms'").unwrap();
-    let arguments =
-        ["namenode", "--config=c", "--dir=p", "--listen=127.0.0.1:0", "--secure=permissive"];
+    let port = ReservedPort::take();
+    let listen = format!("--listen=127.0.0.1:{}", port.number());
+    let arguments = ["namenode", "--config=c", "--dir=p", &listen, "--secure=permissive"];
+    let mut format = Command::new(binary());
+    clean_environment(&mut format).current_dir(cluster.folder()).args(arguments).arg("--format");
+    assert!(format.output().unwrap().status.success());
     let server = launch(&cluster, "permissive", &arguments, None);
     wait_for_log(&cluster, &server, "namenode ready at ").await;
     let run = |credentials: &str, line: &str| {

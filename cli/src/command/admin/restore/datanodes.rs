@@ -24,10 +24,10 @@ const SOURCES_STEP: &str = "name running datanodes of the cluster, or their data
 /// Which backup on the datanodes to use.
 #[derive(Debug, clap::Args)]
 pub(super) struct DatanodeArgs {
-    /// Restore the newest backup on the datanodes. Name any of them as HOST[:PORT], or by a data directory or its parent.
+    /// Restore the newest backup on the datanodes. Name one as HOST[:PORT], or by a data directory or its parent.
     /// Repeat the option, or separate several with commas.
     ///
-    /// Every datanode knows which others hold the backups. On a secured cluster, a running datanode needs --cluster-key.
+    /// Each datanode knows which others hold backups. On a secured cluster, a running datanode needs --cluster-key.
     #[arg(long, value_name = "DATANODE", value_delimiter = ',')]
     from: Vec<String>,
 

@@ -14,6 +14,7 @@ use doldam_hadoop::wire::Token;
 use doldam_integration_tests::cluster::DEADLINE;
 use doldam_integration_tests::cluster::fixture::Fixture;
 use doldam_integration_tests::cluster::layout::Layout;
+use doldam_integration_tests::cluster::port::ReservedPort;
 use doldam_integration_tests::cluster::process::{Server, binary, clean_environment};
 use doldam_integration_tests::hadoop_client::login::Kerberos;
 use doldam_integration_tests::hadoop_client::realm;
@@ -44,7 +45,10 @@ async fn issue_credentials(program: &Path, dir: &Path) -> (Value, String) {
         clean_environment(&mut command).current_dir(dir).args(line.split(' '));
         command
     };
-    let serve = command("namenode --secure --dir namenode --listen 127.0.0.1:0");
+    let port = ReservedPort::take();
+    let serve = format!("namenode --secure --dir namenode --listen 127.0.0.1:{}", port.number());
+    assert!(command(&serve).arg("--format").output().unwrap().status.success());
+    let serve = command(&serve);
     let mut namenode = Server::start("namenode", serve, &dir.join("log"));
     let ready = async {
         while !namenode.log_since_start().contains("namenode ready at") {

@@ -1,8 +1,8 @@
 //! The rows of Doldam's gRPC calls.
 
 use doldam_client::{
-    AclChange, Client, ConcatOptions, EntryChange, FileDigest, Permissions, PinnedPath,
-    PolicyChange, XattrMode,
+    AclChange, Client, ClientConfig, ClientError, ConcatOptions, EntryChange, FileDigest,
+    Permissions, PinnedPath, PolicyChange, XattrMode,
 };
 use doldam_namenode::engine::namespace::access::Operation::*;
 use doldam_proto::object::etag;
@@ -76,7 +76,8 @@ const ROWS: &[Row] = &[
 const WITHOUT_PATH: &str = "AllocateBlock CommitBlocks Complete RecoverBlock Flush Abandon RenewLease ListTrash \
                             ListUserQuotas ListErasurePolicies ListUploads ListParts ReportBadReplica Hello";
 
-async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outcome {
+async fn call(name: &str, trial: &Trial<'_>) -> Outcome {
+    let Trial { client, path, other, .. } = trial;
     let write = async |create: doldam_client::CreateOptions| create.open().await?.close().await;
     match name {
         "Stat" => outcome(client.stat(path).await),
@@ -97,8 +98,8 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
             write(client.create(path).replacing(FileDigest(blake3::hash(b"").into()))).await,
         ),
         "Append" => outcome(async { client.append(path).open().await?.close().await }.await),
-        "Concat" => outcome(client.concat(path, &[other], ConcatOptions::default()).await),
-        "Concat/source" => outcome(client.concat(other, &[path], ConcatOptions::default()).await),
+        "Concat" => outcome(concat(trial, path, other).await),
+        "Concat/source" => outcome(concat(trial, other, path).await),
         "Rename" => outcome(client.rename(path, format!("{path}2"), false).await),
         "Rename/move" => outcome(client.rename(path, format!("{other}2"), false).await),
         "Rename/onto" | "Rename/over" => outcome(client.rename(other, path, true).await),
@@ -183,4 +184,12 @@ async fn every_call_follows_the_table() {
     let names =
         declared().into_iter().filter_map(name).chain(["Explain", "Fsck"].map(str::to_owned));
     check(names.collect(), ROWS, WITHOUT_PATH, call).await;
+}
+
+/// Concatenates without restricting the target, which only its owner could do.
+async fn concat(trial: &Trial<'_>, target: &str, source: &str) -> Result<(), ClientError> {
+    let config = ClientConfig { ignore_source_permissions: true, ..trial.client.config().clone() };
+    let builder = Client::builder().namenodes([trial.cluster.address()]).config(config);
+    let client = builder.credentials(trial.credentials.clone()).connect().await?;
+    client.concat(target, &[source], ConcatOptions::default()).await.map(drop)
 }
