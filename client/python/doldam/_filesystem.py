@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, cast, overload
 
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback  # type: ignore[import-untyped]
 from fsspec.core import compr, get_compression  # type: ignore[import-untyped]
+from fsspec.registry import get_filesystem_class  # type: ignore[import-untyped]
 from fsspec.transaction import Transaction  # type: ignore[import-untyped]
 
 from . import _native
@@ -118,6 +119,9 @@ class DoldamFileSystem(StrictFileSystem):
     @classmethod
     def clear_instance_cache(cls) -> None:
         super().clear_instance_cache()
+        # An instance of these keeps the file system that it was created for, whatever the environment selects later.
+        for protocol in ("simplecache", "filecache", "blockcache", "dir"):
+            get_filesystem_class(protocol).clear_instance_cache()
         connections.clear()
 
     def unstrip_protocol(self, name: str) -> str:
