@@ -56,6 +56,7 @@ def test_an_offline_cluster_does_not_look_empty(offline):
 @pytest.mark.slow
 def test_the_default_address_is_that_of_the_command(private_network, tmp_path):
     namenode = Server(["doldam", "namenode"], "127.0.0.1:8020", tmp_path / "namenode")
+    subprocess.run(["doldam", "namenode", "--format", "--dir", namenode.directory], check=True)
     namenode.start()
     try:
         command("mkdir", "/default")
