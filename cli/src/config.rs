@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use doldam_client::Durability;
-use doldam_datanode::{DatanodeConfig, DatanodeOptions};
+use doldam_datanode::DatanodeConfig;
 use doldam_namenode::{NamenodeConfig, NamenodeOptions};
 use doldam_runtime::config::{ByteSize, CONFIG_VARIABLE, ConfigError, find_config, load_toml_with};
 use serde::Deserialize;
@@ -50,8 +50,6 @@ pub(crate) struct ConfigFile {
     pub(crate) sets_cache_bytes: bool,
     /// Settings of `doldam datanode` and `doldam local`.
     pub(crate) datanode: DatanodeConfig,
-    /// The newer settings in `[datanode]`, which [`normalize`] moves here.
-    pub(crate) datanode_options: DatanodeOptions,
     /// Settings of `doldam s3`.
     pub(crate) s3: S3Section,
     /// Settings of `doldam web`.

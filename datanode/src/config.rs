@@ -1,14 +1,12 @@
 //! Settings of a datanode and their defaults. The CLI fills them in from the configuration file, the environment and
 //! the flags.
 
-pub(crate) mod options;
-
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use doldam_proto::limits::DATA_DIRECTORIES_MAX;
-use doldam_proto::node::{host_of, normal_rack};
+use doldam_proto::node::{check_host, check_name, host_of, normal_rack};
 use doldam_proto::security::JoinToken;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
@@ -112,9 +110,14 @@ pub struct DatanodeConfig {
     pub insecure: bool,
     /// File with the join token for a secured cluster. It is needed only until this datanode has its certificate.
     pub join_token_file: Option<PathBuf>,
-    /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
+    /// The join token itself. Without it, a datanode that needs a certificate waits for a token in `join_token_file`.
     #[serde(skip)]
     pub join_token: Option<JoinToken>,
+    /// Name of this datanode in reports and `admin` commands, such as that of its pod.
+    pub name: Option<String>,
+    /// Name of the machine that this datanode runs on. Replicas are spread across hosts. The default is the advertised
+    /// address without its port.
+    pub host: Option<String>,
 }
 
 impl Default for DatanodeConfig {
@@ -126,6 +129,8 @@ impl Default for DatanodeConfig {
             insecure: false,
             join_token_file: None,
             join_token: None,
+            name: None,
+            host: None,
             listen: LISTEN_DEFAULT.to_owned(),
             advertise: None,
             advertise_external: None,
@@ -234,7 +239,13 @@ impl DatanodeConfig {
         if self.disk_timeout.0.is_zero() {
             return bad("disk_timeout", "must be greater than 0");
         }
-        Ok(())
+        self.check_names()
+    }
+
+    fn check_names(&self) -> Result<(), BadSetting> {
+        let bad = |setting, why: &str| BadSetting { setting, why: why.to_owned() };
+        self.name.as_deref().map_or(Ok(()), check_name).map_err(|why| bad("name", why))?;
+        self.host.as_deref().map_or(Ok(()), check_host).map_err(|why| bad("host", why))
     }
 
     /// Logs each setting that is valid, but is replaced by a limit.

@@ -60,7 +60,6 @@ mod testing;
 pub use blocks::directories::prepare_directory;
 pub use blocks::format::version_file::VersionFileError;
 pub use blocks::volume::FolderError;
-pub use config::options::DatanodeOptions;
 pub use config::{BadSetting, DatanodeConfig, LISTEN_DEFAULT};
 pub use namenode_link::LinkError;
-pub use server::{DatanodeError, DatanodeHandle, run, run_with_options};
+pub use server::{DatanodeError, DatanodeHandle, run};

@@ -12,7 +12,6 @@ use doldam_runtime::pool::ConnectionPool;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::config::options::DatanodeOptions;
 use crate::descriptor_limits::pool_limits;
 
 /// A datanode's identity and registration state. The UUID is fixed at its first start. It learns its cluster id when it
@@ -22,8 +21,6 @@ pub(crate) struct Membership {
     pub(crate) uuid: NodeUuid,
     /// The address that clients and other datanodes connect to.
     pub(crate) address: String,
-    /// The name and host with which the datanode registers.
-    pub(crate) options: DatanodeOptions,
     joined: OnceLock<Joined>,
     node_id: AtomicU32,
     connected: AtomicBool,
@@ -45,7 +42,6 @@ impl Membership {
         Self {
             uuid,
             address,
-            options: DatanodeOptions::default(),
             joined: OnceLock::new(),
             node_id: AtomicU32::new(0),
             connected: AtomicBool::new(false),
@@ -53,11 +49,6 @@ impl Membership {
             session: Mutex::default(),
             changed: Notify::new(),
         }
-    }
-
-    /// Sets the name and host with which the datanode registers.
-    pub(crate) fn with_options(self, options: DatanodeOptions) -> Self {
-        Self { options, ..self }
     }
 
     /// Records that the datanode belongs to `cluster`, and creates its connection pools. Later calls have no effect.

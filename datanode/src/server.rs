@@ -27,7 +27,6 @@ use crate::blocks::startup::{
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::{FolderError, Volume};
 use crate::buffers::BufferPool;
-use crate::config::options::DatanodeOptions;
 use crate::config::{BadSetting, DatanodeConfig};
 use crate::degraded_reads::DegradedReads;
 use crate::descriptor_limits::DescriptorLimits;
@@ -178,45 +177,17 @@ impl std::fmt::Debug for DatanodeHandle {
 ///
 /// # Errors
 /// Fails if a setting is invalid, a data directory cannot be used, or an address cannot be bound.
-pub async fn run(
+pub fn run(
     config: DatanodeConfig,
-    seams: Seams,
-    tasks: &BackgroundTasks,
-) -> Result<DatanodeHandle, DatanodeError> {
-    run_with_options(config, DatanodeOptions::default(), seams, tasks).await
-}
-
-/// Like [`run`], with further settings.
-///
-/// # Errors
-/// Fails in the same cases as [`run`].
-pub async fn run_with_options(
-    mut config: DatanodeConfig,
-    options: DatanodeOptions,
-    seams: Seams,
-    tasks: &BackgroundTasks,
-) -> Result<DatanodeHandle, DatanodeError> {
-    options.check()?;
-    if !options.wait_for_join_token {
-        config.join_token_file = None;
-    }
-    start_boxed(config, options, seams, tasks).await
-}
-
-/// Starts the datanode, as a boxed future. An `async fn` would be compiled in each crate that awaits it, with all tasks
-/// that it spawns. Boxing keeps the datanode's code in this crate.
-fn start_boxed(
-    config: DatanodeConfig,
-    options: DatanodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
 ) -> BoxFuture<'_, Result<DatanodeHandle, DatanodeError>> {
-    Box::pin(start(config, options, seams, tasks))
+    // An `async fn` would be compiled in each crate that awaits it, with all tasks that it spawns.
+    Box::pin(start(config, seams, tasks))
 }
 
 async fn start(
     config: DatanodeConfig,
-    options: DatanodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
 ) -> Result<DatanodeHandle, DatanodeError> {
@@ -241,7 +212,7 @@ async fn start(
     let working = store.volumes().into_iter().filter(|volume| !volume.has_failed());
     let dirs: Vec<PathBuf> = working.map(|volume| volume.layout().root().to_owned()).collect();
     let security = Security::open(&config, &seams, &dirs).map_err(DatanodeError::Identity)?;
-    let membership = Membership::new(identity.node, address).with_options(options);
+    let membership = Membership::new(identity.node, address);
     if let Some(cluster) = identity.cluster {
         membership.join(cluster, &seams.net, &security.secure_net, config.forwarding_deadlines());
     }

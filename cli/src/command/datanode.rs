@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use doldam_datanode::{DatanodeConfig, DatanodeOptions, prepare_directory};
+use doldam_datanode::{DatanodeConfig, prepare_directory};
 use doldam_runtime::tasks::BackgroundTasks;
 
 use crate::args::parse_address;
@@ -97,12 +97,9 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
     let mut signals = Signals::for_server()?;
     let config = configured(session, &args)?;
     server::memory::check(session, server::memory::of_datanode(&config), Some("`streams_max`"));
-    let mut options = options(session, &args)?;
-    options.wait_for_join_token = config.join_token_file.is_some();
     let dirs = args.dirs.is_empty().then(|| config.dirs.clone());
     let tasks = BackgroundTasks::default();
-    let started =
-        doldam_datanode::run_with_options(config, options, session.seams.clone(), &tasks).await;
+    let started = doldam_datanode::run(config, session.seams.clone(), &tasks).await;
     let datanode = match started {
         Ok(datanode) => datanode,
         Err(error) => {
@@ -148,14 +145,6 @@ fn prepare(session: &Session, dir: &Path) -> CommandResult {
     Ok(ExitCode::Done)
 }
 
-fn options(session: &Session, args: &DatanodeArgs) -> Result<DatanodeOptions, CommandError> {
-    let mut options = session.file.datanode_options.clone();
-    options.name = args.name.clone().or(options.name);
-    options.host = args.host.clone().or(options.host);
-    options.check().map_err(|bad| CommandError::request(bad.to_string(), CORRECT_SETTING))?;
-    Ok(options)
-}
-
 fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, CommandError> {
     let mut config = session.file.datanode.clone();
     // `--namenode` and `DOLDAM_NAMENODE` override the `[datanode]` section of the configuration file.
@@ -180,6 +169,8 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
     }
     config.advertise = args.advertise.clone().or(config.advertise);
     config.advertise_external = args.advertise_external.clone().or(config.advertise_external);
+    config.name = args.name.clone().or(config.name);
+    config.host = args.host.clone().or(config.host);
     config.http = args.http.clone().or(config.http);
     config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
     config.insecure |= args.access.insecure;

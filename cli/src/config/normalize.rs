@@ -3,7 +3,6 @@
 //!
 //! It works on the parsed TOML document, so that an error names the line and the key that the user wrote.
 
-use doldam_datanode::DatanodeOptions;
 use doldam_namenode::NamenodeOptions;
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
@@ -40,7 +39,6 @@ pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
     }
     keep_older_meanings(root);
     move_options(root, "namenode", NamenodeOptions::KEYS);
-    move_options(root, "datanode", DatanodeOptions::KEYS);
     for (name, section) in root.iter_mut() {
         let DeValue::Table(section) = section.get_mut() else { continue };
         let name: &str = name.get_ref();

@@ -135,7 +135,6 @@ fn the_settings_reference_matches_the_config_structs() {
     assert_eq!(keys, doldam_namenode::NamenodeOptions::KEYS);
     rows(&mut page, "namenode/src/options.rs", "NamenodeOptions", &options);
     section(&mut page, "datanode", "datanode/src/config.rs", "DatanodeConfig", &datanode);
-    rows(&mut page, "datanode/src/config/options.rs", "DatanodeOptions", &toml::Table::new());
     for (name, of) in [("s3", "S3Section"), ("web", "WebSection")] {
         section(&mut page, name, "cli/src/config/gateways.rs", of, &toml::Table::new());
     }

@@ -82,7 +82,6 @@ impl Servers {
         of_namenode.extend(differences(&old.namenode_options, &new.namenode_options));
         of_namenode.retain(|name| !RELOADED.contains(&name.as_str()));
         let mut of_datanode = differences(&old.datanode, &new.datanode);
-        of_datanode.extend(differences(&old.datanode_options, &new.datanode_options));
         let of_client = Vec::from_iter((old.client != new.client).then(|| "[client]".to_owned()));
         match self {
             Self::Namenode(namenode, keytab) => {

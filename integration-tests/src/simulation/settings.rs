@@ -263,7 +263,10 @@ pub(super) fn namenode_options(settings: &Settings) -> NamenodeOptions {
 /// Returns the configuration of datanode `index`, counted from 0.
 pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConfig {
     let normal = DatanodeConfig::default();
+    let (name, host) = settings.topology.name_and_host(index).unzip();
     DatanodeConfig {
+        name,
+        host,
         dirs: (0..settings.folders).map(|folder| format!("/d{folder}").into()).collect(),
         listen: settings.topology.address(index),
         namenodes: settings.addresses_for(index),

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use doldam_datanode::DatanodeOptions;
 use doldam_runtime::random::{Random, SeededRandom};
 
 use super::Options;
@@ -72,14 +71,10 @@ impl Topology {
         format!("{SET}-{}", self.datanodes - 1 - number)
     }
 
-    /// Returns the name and host with which datanode `number` starts.
-    pub(super) fn options(&self, number: usize) -> DatanodeOptions {
-        let mut options = DatanodeOptions::default();
-        if self.has_names {
-            options.name = Some(self.name(number));
-            options.host = Some(format!("machine{}", self.place(Domain::Host, number)));
-        }
-        options
+    /// Returns the name and host with which datanode `number` starts, if the datanodes have names.
+    pub(super) fn name_and_host(&self, number: usize) -> Option<(String, String)> {
+        let host = format!("machine{}", self.place(Domain::Host, number));
+        self.has_names.then(|| (self.name(number), host))
     }
 
     /// Returns the number of the datanode at `address`.

@@ -478,9 +478,7 @@ impl World {
             }
             Role::Datanode(number) => {
                 let config = datanode_config(number, &self.settings);
-                let options = self.settings.topology.options(number);
-                let started =
-                    doldam_datanode::run_with_options(config, options, seams, tasks).await;
+                let started = doldam_datanode::run(config, seams, tasks).await;
                 started.map(|_| None).map_err(|cause| with_causes(&cause))
             }
         }

@@ -229,7 +229,6 @@ async fn the_libraries_ignore_a_token_file_by_default() {
         dirs: vec![dir.path().join("datanode")],
         listen: "127.0.0.1:0".to_owned(),
         namenodes,
-        join_token_file: Some(dir.path().join("missing")),
         ..DatanodeConfig::default()
     };
     let datanode = doldam_datanode::run(config, Seams::system(), &tasks).await.unwrap();
