@@ -27,7 +27,7 @@ pub(crate) const PACK_BYTES_MAX: u32 = 64 << 20;
 pub(crate) const SCRUB_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The smallest value of `small_log_bytes`, other than 0.
 const SMALL_LOG_BYTES_MIN: u64 = 256 << 10;
-/// The largest value of `small_log_bytes`. Earlier releases accept it, although packs are smaller.
+/// The largest value of `small_log_bytes` that is accepted. A pack has at most [`PACK_BYTES_MAX`].
 const SMALL_LOG_BYTES_MAX: u64 = 1 << 30;
 /// Minimum interval between two rounds of the background sync of unsynced replicas.
 const LATE_SYNC_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -60,7 +60,7 @@ pub struct DatanodeConfig {
     /// Space to keep free on the disk of each data directory. Only the default is capped, at 5% of the disk.
     pub reserve_bytes: ByteSize,
     /// Size of the packs that store blocks of up to 64 KiB, of which at most 64 MiB is used. 0 stores new blocks as
-    /// files, which is much slower but lets earlier releases open a data directory that has no pack yet.
+    /// files, which is much slower.
     pub small_log_bytes: ByteSize,
     /// Bypass the page cache for large writes, the first long read of uncached data, re-replication and the scrubber. A
     /// file system without direct I/O falls back to the page cache automatically.

@@ -59,7 +59,7 @@ pub(crate) enum LinkEvent {
     /// Commands arrived in a message from the given namenode epoch.
     Orders(u64, Vec<Order>),
     /// A command to derive blocks of a stripe, with its epoch and id, and its timeout. It bypasses the scheduler,
-    /// because [`OrderKind`] cannot gain a variant. The namenode never sends it twice.
+    /// because the namenode never sends it twice.
     Derive(u64, u64, Duration, wire::DeriveOrder),
 }
 

@@ -24,7 +24,6 @@ use doldam_proto::FsError;
 use doldam_proto::id::{ClusterId, NodeId};
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
-use doldam_proto::wire::member_service_client::MemberServiceClient;
 use doldam_proto::wire::{self, GroupHistory};
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::grpc::{self, Channel};
@@ -283,7 +282,7 @@ impl Link<'_> {
         let followed = request.history.clone().unwrap_or_default();
         let registering = async {
             let (cluster, registration, history) = register(&mut client, namenode, request).await?;
-            Ok((cluster, registration, check_history(history, &followed, &channel).await?))
+            Ok((cluster, registration, check_history(history, &followed)?))
         };
         let registered = unless_left(namenodes, registering).await;
         if registered.as_ref().is_err_and(End::found_no_leader) {
@@ -308,7 +307,6 @@ impl Link<'_> {
         });
         // Store no block for a group that a restart would make the datanode forget.
         namenodes.until(|choice| choice.is_group_saved().then_some(())).await;
-        namenodes.registered.notify_waiters();
         info!(namenode, node = %registration.node, epoch = registration.epoch, "registered");
         if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
             return Err(End::Stopping); // The command driver is gone, so the server is stopping.
@@ -377,27 +375,10 @@ async fn register(
     Ok((cluster, Registration { node, epoch, heartbeat, orphans }, response.history))
 }
 
-/// Returns the history of the namenode at `channel`, which has `sent` it unless its release is older. Fails unless it
-/// continues the history that the datanode has `followed`.
-async fn check_history(
-    sent: Option<GroupHistory>,
-    followed: &GroupHistory,
-    channel: &Channel,
-) -> Result<GroupHistory, End> {
-    let history = match sent {
-        None if followed.groups().next().is_some() => {
-            let mut client = MemberServiceClient::new(channel.clone());
-            let view = client.members(wire::MembersRequest::default());
-            match tokio::time::timeout(REGISTER_TIMEOUT, view).await {
-                Ok(Ok(view)) => GroupHistory::from(view.get_ref()),
-                Ok(Err(status)) if status.code() == Code::Unimplemented => GroupHistory::default(),
-                Ok(Err(status)) => return Err(status.into()),
-                Err(_elapsed) => {
-                    return Err(Status::deadline_exceeded("registration timed out").into());
-                }
-            }
-        }
-        sent => sent.unwrap_or_default(),
+/// Returns the history that the namenode has `sent`, if it continues the one that the datanode has `followed`.
+fn check_history(sent: Option<GroupHistory>, followed: &GroupHistory) -> Result<GroupHistory, End> {
+    let Some(history) = sent else {
+        return Err(End::Refused("it does not send its group's history; upgrade it".to_owned()));
     };
     if history.continues(followed) {
         return Ok(history);

@@ -17,6 +17,7 @@ use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::BackgroundTasks;
 use parking_lot::Mutex;
 use tempfile::TempDir;
+use tokio::sync::watch::{Receiver, Sender};
 use tokio_stream::Stream;
 use tonic::service::Routes;
 use tonic::{Response, Streaming};
@@ -44,6 +45,7 @@ struct FakeNamenode {
 }
 
 struct Service {
+    view: Receiver<wire::GroupView>,
     registered: mpsc::Sender<RegisterRequest>,
     conversations: mpsc::Sender<Conversation>,
     answers: Arc<Mutex<VecDeque<Result<RegisterResponse, Status>>>>,
@@ -61,7 +63,9 @@ impl DatanodeService for Service {
         request: Request<RegisterRequest>,
     ) -> Result<Response<RegisterResponse>, Status> {
         self.registered.send(request.into_inner()).await.unwrap();
-        self.answers.lock().pop_front().unwrap_or_else(|| Ok(welcome(1))).map(Response::new)
+        let answer = self.answers.lock().pop_front().unwrap_or_else(|| Ok(welcome(1)))?;
+        let history = Some(GroupHistory::from(&*self.view.borrow()));
+        Ok(Response::new(RegisterResponse { history, ..answer }))
     }
 
     async fn locate_stripe(
@@ -94,16 +98,21 @@ impl DatanodeService for Service {
 
 impl FakeNamenode {
     async fn start(answers: Vec<Result<RegisterResponse, Status>>) -> Self {
-        Self::start_beside(Routes::default(), answers).await
+        Self::start_beside(Routes::default(), Sender::default().subscribe(), answers).await
     }
 
-    async fn start_beside(others: Routes, answers: Vec<Result<RegisterResponse, Status>>) -> Self {
+    async fn start_beside(
+        others: Routes,
+        view: Receiver<wire::GroupView>,
+        answers: Vec<Result<RegisterResponse, Status>>,
+    ) -> Self {
         let listener = RealNet.bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (registered_in, registered) = mpsc::channel(100);
         let (conversations_in, conversations) = mpsc::channel(100);
         let answers = Arc::new(Mutex::new(VecDeque::from(answers)));
         let service = Service {
+            view,
             registered: registered_in,
             conversations: conversations_in,
             answers: Arc::clone(&answers),
@@ -547,17 +556,6 @@ async fn an_abandoned_open_block_is_deleted_on_command() {
     stream.until(|message| (message.volumes[0].used == 0).then_some(())).await;
     let left = std::fs::read_dir(datanode.dir.path().join("writing")).unwrap().count();
     assert_eq!(left, 0);
-    drop(datanode);
-}
-
-#[tokio::test]
-async fn a_namenode_that_is_not_the_leader_is_skipped() {
-    let not_leader = FsError::NotLeader { leader: String::new() };
-    let mut follower = FakeNamenode::start(vec![Err(not_leader.into())]).await;
-    let mut leader = FakeNamenode::start(vec![]).await;
-    let datanode = start_in(tempfile::tempdir().unwrap(), &[&follower, &leader]).await;
-    follower.next_registration().await;
-    leader.next_conversation().await.next().await;
     drop(datanode);
 }
 

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::pin::pin;
 use std::time::Duration;
 
 use doldam_proto::wire::MembersRequest;
@@ -18,7 +17,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 use tracing::{debug, info};
 
 use crate::engine::namenode_choice::NamenodeChoice;
@@ -30,8 +29,6 @@ const VIEW_BYTES_MAX: usize = 64 << 10;
 /// The initial and maximum backoff before a `Watch` stream is reopened.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The pause before retrying a namenode that does not implement `Watch`.
-const PAUSE_UNIMPLEMENTED: Duration = Duration::from_mins(1);
 /// How often the datanode checks for unreached members, and how often it repeats an unchanged report of them.
 const REACH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,13 +37,11 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Namenodes {
     choice: Mutex<NamenodeChoice>,
     changed: Notify,
-    /// Notified at each registration, so that `Watch` is retried: the namenode may have been upgraded to support it.
-    pub(super) registered: Notify,
 }
 
 impl Namenodes {
     pub(super) fn new(choice: NamenodeChoice) -> Self {
-        Self { choice: Mutex::new(choice), changed: Notify::new(), registered: Notify::new() }
+        Self { choice: Mutex::new(choice), changed: Notify::new() }
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&NamenodeChoice) -> T) -> T {
@@ -101,15 +96,10 @@ pub(super) async fn watch_all(node: &Node, namenodes: &Namenodes) -> Infallible 
 async fn watch(node: &Node, namenodes: &Namenodes, address: String) -> Infallible {
     let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
     loop {
-        let registered = pin!(namenodes.registered.notified());
         let Err(status) = read_views(node, namenodes, &address, &mut backoff).await;
         debug!(namenode = address, %status, "cannot watch the namenode");
         namenodes.update(|choice| choice.watch_failed(&address));
-        if status.code() == Code::Unimplemented {
-            _ = timeout(PAUSE_UNIMPLEMENTED, registered).await; // Retry after the pause or a registration.
-        } else {
-            tokio::time::sleep(backoff.next_pause(&*node.seams.random)).await;
-        }
+        tokio::time::sleep(backoff.next_pause(&*node.seams.random)).await;
     }
 }
 

@@ -33,8 +33,8 @@ use crate::node::Node;
 /// The pause after `accept` fails, for example for lack of file descriptors. An immediate retry would fail again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long to wait for a peer's first byte before sending the handshake greeting anyway. The greeting is delayed
-/// because it would confuse a Hadoop client. The delay must be short, because older Doldam clients probe a datanode by
-/// sending nothing and waiting three seconds for its greeting.
+/// because it would confuse a Hadoop client. The delay is short, because a silent peer counts against the limit on
+/// connections.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);

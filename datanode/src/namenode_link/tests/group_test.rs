@@ -49,7 +49,7 @@ impl MemberService for Views {
 async fn member(epoch: u64) -> (FakeNamenode, watch::Sender<GroupView>) {
     let (show, views) = watch::channel(GroupView::default());
     let routes = Routes::new(MemberServiceServer::new(Views(views)));
-    (FakeNamenode::start_beside(routes, vec![Ok(welcome(epoch)); 10]).await, show)
+    (FakeNamenode::start_beside(routes, show.subscribe(), vec![Ok(welcome(epoch)); 10]).await, show)
 }
 
 fn view(addresses: &[&str], responder: u64, term: u64, leader: u64) -> GroupView {
@@ -129,4 +129,21 @@ async fn a_namenode_with_an_older_history_gets_no_session_even_if_it_accepts_the
     namenode.next_registration().await;
     assert_eq!(namenode.next_registration().await.history.unwrap().group_id, GROUP.to_vec());
     assert!(namenode.conversations.is_empty());
+}
+
+#[test]
+fn a_namenode_that_sends_no_history_must_be_upgraded() {
+    let checked = check_history(None, &GroupHistory::default());
+    assert!(matches!(checked, Err(End::Refused(why)) if why.ends_with("upgrade it")));
+}
+
+#[tokio::test]
+async fn a_namenode_that_is_not_the_leader_is_skipped() {
+    let not_leader = FsError::NotLeader { leader: String::new() };
+    let mut follower = FakeNamenode::start(vec![Err(not_leader.into())]).await;
+    let mut leader = FakeNamenode::start(vec![]).await;
+    let datanode = start_in(tempfile::tempdir().unwrap(), &[&follower, &leader]).await;
+    follower.next_registration().await;
+    leader.next_conversation().await.next().await;
+    drop(datanode);
 }

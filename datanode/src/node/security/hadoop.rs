@@ -44,7 +44,7 @@ pub(crate) struct Access {
 /// The login of one connection.
 pub(crate) struct Login {
     pub(crate) granted: DatanodeLogin,
-    /// When the connection ends, or 0 if the login does not state it. For a stored token, the leader can change it.
+    /// When the connection ends. For a stored token, the leader can change it.
     ends_ms: AtomicU64,
     changed: Notify,
 }
@@ -59,7 +59,7 @@ impl Login {
 
     /// Applies the leader's response. 0 ends the connection.
     pub(crate) fn extend(&self, ends_ms: u64) {
-        self.ends_ms.store(ends_ms.min(self.granted.token_expires_ms).max(1), Ordering::Relaxed);
+        self.ends_ms.store(ends_ms.min(self.granted.token_expires_ms), Ordering::Relaxed);
         self.changed.notify_waiters();
     }
 }
@@ -72,11 +72,20 @@ impl Keys {
         })
     }
 
-    /// Returns the time until the Hadoop token behind `login` expires, or `None` if the login does not state it.
-    fn time_left(&self, login: &Login, now: Uptime) -> Option<Duration> {
+    /// Returns the time until the Hadoop token behind `login` expires.
+    fn time_left(&self, login: &Login, now: Uptime) -> Duration {
         let ends_ms = login.ends_ms.load(Ordering::Relaxed);
-        (ends_ms != 0).then(|| Duration::from_millis(ends_ms.saturating_sub(self.wall_ms_at(now))))
+        Duration::from_millis(ends_ms.saturating_sub(self.wall_ms_at(now)))
     }
+}
+
+/// Refuses a login that does not state when its token expires, because its connection could outlive the token.
+fn check_token_expiry(login: &DatanodeLogin) -> Result<(), Failure> {
+    if login.token_expires_ms == 0 {
+        let why = "the namenode does not state when the token expires; upgrade the namenodes";
+        return Err(Failure::here(Code::BadRequest, why));
+    }
+    Ok(())
 }
 
 impl Node {
@@ -100,7 +109,7 @@ impl Node {
             None => Err(refuse("is unknown or retired")),
             Some(accepted) if accepted.login.expires_ms <= now_ms => Err(refuse("has expired")),
             Some(accepted) if keys.has_revoked(&accepted.login) => Err(refuse("was revoked")),
-            Some(accepted) => Ok(accepted),
+            Some(accepted) => check_token_expiry(&accepted.login).map(|()| accepted),
         }
     }
 
@@ -119,7 +128,7 @@ impl Node {
 
     /// Returns the time until a connection with `login` ends, if that is known.
     pub(crate) fn time_left(&self, login: &Login) -> Option<Duration> {
-        self.security.keys.lock().as_ref()?.time_left(login, self.seams.clock.now())
+        Some(self.security.keys.lock().as_ref()?.time_left(login, self.seams.clock.now()))
     }
 
     /// Resolves when the Hadoop token behind `login` expires, even if no namenode responds. Cancel-safe.
@@ -201,7 +210,7 @@ mod tests {
     use super::*;
 
     /// The leader's clock showed 50 s at an uptime of 7 s. The data encryption key has expired long before.
-    fn seconds_left(token_expires_ms: u64, uptime_seconds: u64) -> Option<u64> {
+    fn seconds_left(token_expires_ms: u64, uptime_seconds: u64) -> u64 {
         let keys = Keys {
             node: NodeId(1),
             blocks: Vec::new(),
@@ -210,13 +219,13 @@ mod tests {
             received: Duration::from_secs(7),
         };
         let login = DatanodeLogin { expires_ms: 1, token_expires_ms, ..DatanodeLogin::default() };
-        Some(keys.time_left(&Login::new(login), Duration::from_secs(uptime_seconds))?.as_secs())
+        keys.time_left(&Login::new(login), Duration::from_secs(uptime_seconds)).as_secs()
     }
 
     #[test]
     fn a_connection_lasts_until_its_token_expires_by_the_clock_of_the_leader() {
         for (uptime, left) in [(7, 10), (16, 1), (17, 0), (99, 0)] {
-            assert_eq!(seconds_left(60_000, uptime), Some(left), "at {uptime} s");
+            assert_eq!(seconds_left(60_000, uptime), left, "at {uptime} s");
         }
     }
 
@@ -229,14 +238,17 @@ mod tests {
             ..DatanodeLogin::default()
         });
         assert_eq!(login.ends_ms.load(Ordering::Relaxed), 10);
-        for (granted_ms, ends_ms) in [(20, 20), (40, 30), (0, 1)] {
+        for (granted_ms, ends_ms) in [(20, 20), (40, 30), (0, 0)] {
             login.extend(granted_ms);
             assert_eq!(login.ends_ms.load(Ordering::Relaxed), ends_ms);
         }
     }
 
     #[test]
-    fn a_login_from_an_older_namenode_keeps_its_connection() {
-        assert_eq!(seconds_left(0, 99), None);
+    fn a_login_without_the_expiry_of_its_token_asks_for_an_upgrade() {
+        let refusal = check_token_expiry(&DatanodeLogin::default()).unwrap_err();
+        assert!(refusal.message.ends_with("upgrade the namenodes"), "{refusal}");
+        let login = DatanodeLogin { token_expires_ms: 1, ..DatanodeLogin::default() };
+        assert_eq!(check_token_expiry(&login), Ok(()));
     }
 }

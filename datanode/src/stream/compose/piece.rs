@@ -8,7 +8,6 @@ use doldam_proto::block::LocatedBlock;
 use doldam_proto::convert::compose::BlockPiece;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::node::NodeAddress;
-use doldam_proto::object::split_padding;
 use doldam_proto::security::block_token::TokenError;
 use doldam_proto::wire::read_block::Purpose;
 use tracing::debug;
@@ -17,7 +16,7 @@ use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::write::open::groups_match_hash;
 use crate::engine::replica::ReplicaKey;
-use crate::failure::{Code, Failure};
+use crate::failure::Failure;
 use crate::node::Node;
 use crate::node::security::access::PieceAccess;
 use crate::relay::Relay;
@@ -44,17 +43,6 @@ struct Wanted<'a> {
     end: u64,
 }
 
-/// Removes the padding with which the namenode shows a part's head to release 0.1.1 (decision 52). Returns `None` if
-/// the range begins in the padding.
-fn without_padding(mut piece: BlockPiece) -> Option<BlockPiece> {
-    if let Some((generation, padding)) = split_padding(piece.source.generation) {
-        piece.start = piece.start.checked_sub(padding)?;
-        piece.source.length = piece.source.length.checked_sub(padding)?;
-        piece.source.generation = generation;
-    }
-    Some(piece)
-}
-
 /// Passes the verified bytes of `piece` to `take`, in order. Not cancel-safe: bytes already passed to `take` stay
 /// consumed.
 ///
@@ -66,10 +54,8 @@ pub(crate) async fn read_piece(
     access: &PieceAccess,
     mut take: impl FnMut(&[u8]) -> Result<(), StoreError>,
 ) -> Result<(), Failure> {
-    let piece = without_padding(piece.clone())
-        .ok_or_else(|| Failure::here(Code::BadRequest, "the range begins before its block"))?;
-    let (at, end) = (piece.start, piece.start + piece.length);
-    let mut wanted = Wanted { source: &piece.source, at, end };
+    let end = piece.start + piece.length;
+    let mut wanted = Wanted { source: &piece.source, at: piece.start, end };
     let local = if access.is_local {
         read_local(node, &mut wanted, &mut take).await
     } else {

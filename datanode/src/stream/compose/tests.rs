@@ -114,24 +114,6 @@ async fn pieces_from_here_and_elsewhere_are_joined_at_their_new_place() {
 }
 
 #[tokio::test]
-async fn a_padded_head_is_read_without_its_padding() {
-    let (here, there) = (TestNode::start(1).await, TestNode::start(2).await);
-    let content = bytes(100_000);
-    put(key(1), &content, &[&there], Durability::All).await.unwrap();
-    let mut source = located(key(1), &content, vec![there.address()]);
-    source.generation.0 |= 0x8000_0007_0000_0000;
-    source.length += 7;
-    let piece = |start, length| BlockPiece { source: source.clone(), start, length };
-    for node in [&here, &there] {
-        let pieces = vec![piece(7, 3), piece(10, 99_997)];
-        let done = ask(node, composed(0, pieces), Vec::new()).await.unwrap();
-        assert_eq!(done.chaining_value, source.chaining_value.to_bytes());
-    }
-    let early = ComposeBlock { id: key(2).block, ..composed(0, vec![piece(6, 3)]) };
-    assert_eq!(ask(&there, early, Vec::new()).await.unwrap_err().code(), Code::BadRequest);
-}
-
-#[tokio::test]
 async fn compose_fails_over_to_the_next_source() {
     let here = TestNode::start(1).await;
     let rotten = TestNode::start(2).await;
