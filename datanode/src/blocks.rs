@@ -12,7 +12,7 @@
 //! * [`write`](mod@write): replicas being written, their publication, and recovery.
 //! * [`read`]: reading and verifying.
 //! * [`pack`]: small replicas.
-//! * [`old_log`]: upgrades the small replicas of layout version 1.
+//! * [`migrate`]: upgrades the layout of a data directory.
 //! * [`sync`]: deferred syncs.
 //! * [`removal`]: quarantine and deletion.
 //! * [`sweep`]: reminds the namenode of the replicas that it may want to delete.
@@ -23,7 +23,7 @@
 pub(crate) mod directories;
 pub(crate) mod disks;
 pub(crate) mod format;
-pub(crate) mod old_log;
+pub(crate) mod migrate;
 pub(crate) mod pack;
 pub(crate) mod read;
 pub(crate) mod reinstate;

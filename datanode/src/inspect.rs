@@ -12,7 +12,7 @@ use crate::blocks::format::sidecar::{
     SIDECAR_HEADER_BYTES, SidecarError, SidecarHeader, sidecar_bytes,
 };
 use crate::blocks::format::version_file::{DirectoryIdentity, VersionFileError};
-use crate::blocks::old_log::format::{Record, read_segment};
+use crate::blocks::migrate::old_log::format::{Record, read_segment};
 use crate::blocks::pack::format::{HEADER_BYTES, Mark, PackFile, PackName};
 
 /// The replica metadata stored in a sidecar (checksum file).

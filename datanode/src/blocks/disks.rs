@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::directories::{absolute, has_marker, update};
 use super::format::layout::Layout;
 use super::format::version_file::DirectoryIdentity;
-use super::old_log;
+use super::migrate::old_log;
 use super::startup::scan;
 use super::store::BlockStore;
 use super::volume::{FolderError, Volume, read_identity};

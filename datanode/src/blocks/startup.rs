@@ -19,7 +19,7 @@ use super::directories::KnownDirectories;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::DirectoryIdentity;
-use super::old_log;
+use super::migrate::old_log;
 use super::pack::load::Loader;
 use super::removal::{empty_trash, move_files};
 use super::volume::{FolderError, Volume};

@@ -262,19 +262,6 @@ impl Volume {
         written.map_err(FolderError::io("writing the VERSION file"))
     }
 
-    /// Creates the directory of the packs, and raises the layout version, so that no earlier release overlooks them.
-    pub(super) fn allow_packs(&self) -> io::Result<()> {
-        let path = self.layout.version_file();
-        let found = read_file_bounded(&*self.disk, &path, VERSION_FILE_BYTES as u64)?;
-        let raised = DirectoryIdentity::decode(&found).map_err(io::Error::other)?.encode(true);
-        self.disk.create_dir_all(&self.layout.packs())?;
-        if found == raised {
-            // An earlier attempt may have ended before its sync.
-            return self.disk.sync_dir(self.layout.root());
-        }
-        write_file_durably(&*self.disk, &path, &raised)
-    }
-
     /// Returns this directory's position in the configured list of data directories.
     pub(crate) fn index(&self) -> VolumeIndex {
         self.index

@@ -49,7 +49,7 @@ pub enum VersionFileError {
 }
 
 impl DirectoryIdentity {
-    /// Encodes the identity as the contents of a `VERSION` file. Earlier releases refuse one that `has_packs`.
+    /// Encodes the identity as the contents of a `VERSION` file. `has_packs` selects the layout version.
     pub(crate) fn encode(&self, has_packs: bool) -> [u8; VERSION_FILE_BYTES] {
         let version = if has_packs { LAYOUT_VERSION } else { 1 };
         let mut bytes = [0; VERSION_FILE_BYTES];

@@ -18,9 +18,9 @@ use tracing::{debug, error};
 
 use super::Pack;
 use super::format::{Entry, HEADER_BYTES, Header, PackFile, PackName, record_bytes};
-use crate::blocks::StoreError;
 use crate::blocks::volume::Volume;
 use crate::blocks::write::partial::create_replacing;
+use crate::blocks::{StoreError, migrate};
 use crate::config::PACK_BYTES_MAX;
 use crate::engine::pack_plan::PackUsage;
 use crate::engine::replica::PackSlot;
@@ -215,7 +215,7 @@ impl Volume {
     }
 
     fn create_pack(&self) -> io::Result<OpenPack> {
-        self.allow_packs()?;
+        migrate::allow_packs(self)?;
         let name = {
             let mut table = self.packs().table.lock();
             let number = table.last_number.checked_add(1).and_then(NonZeroU32::new);

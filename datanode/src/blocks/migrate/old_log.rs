@@ -14,11 +14,11 @@ use doldam_runtime::limit::Limit;
 use tracing::{info, warn};
 
 use self::format::read_segment;
-use super::format::layout::{FileKind, ReplicaName};
-use super::pack::append::Record;
-use super::pack::format::Header;
-use super::pack::load::Loader;
-use super::volume::Volume;
+use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::pack::append::Record;
+use crate::blocks::pack::format::Header;
+use crate::blocks::pack::load::Loader;
+use crate::blocks::volume::Volume;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 
