@@ -59,7 +59,7 @@ mod testing;
 
 pub use blocks::directories::prepare_directory;
 pub use blocks::format::version_file::VersionFileError;
-pub use blocks::volume::FolderError;
+pub use blocks::volume::DirectoryError;
 pub use config::{BadSetting, DatanodeConfig, LISTEN_DEFAULT};
 pub use namenode_link::LinkError;
 pub use server::{DatanodeError, DatanodeHandle, run};

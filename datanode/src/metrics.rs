@@ -97,7 +97,7 @@ pub(crate) struct Gauges {
     pub(crate) quarantined: u64,
     pub(crate) left_open: u64,
     pub(crate) withdrawn: u64,
-    pub(crate) folders: Vec<DirectoryGauges>,
+    pub(crate) directories: Vec<DirectoryGauges>,
 }
 
 /// The current gauge values of one data directory.
@@ -295,12 +295,12 @@ impl Metrics {
     /// Updates the scrubber's progress metrics for one data directory.
     pub(crate) fn scrub_progress(
         &self,
-        folder: &str,
+        directory: &str,
         passes: u64,
         pass_bytes: u64,
         oldest_ms: u64,
     ) {
-        let labels = DirectoryLabels { folder: folder.to_owned() };
+        let labels = DirectoryLabels { folder: directory.to_owned() };
         let number = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let counted = self.scrub_passes.get_or_create_owned(&labels);
         counted.inc_by(passes.saturating_sub(counted.get()));
@@ -331,19 +331,19 @@ impl Metrics {
         self.quarantined.set(number(gauges.quarantined));
         self.left_open.set(number(gauges.left_open));
         self.withdrawn.set(number(gauges.withdrawn));
-        let failed = gauges.folders.iter().filter(|folder| folder.failed).count();
+        let failed = gauges.directories.iter().filter(|directory| directory.failed).count();
         self.failed_folders.set(number(failed as u64));
-        for folder in &gauges.folders {
-            let labels = DirectoryLabels { folder: folder.path.clone() };
-            self.folder_failed.get_or_create(&labels).set(i64::from(folder.failed));
-            self.folder_draining.get_or_create(&labels).set(i64::from(folder.draining));
-            self.available_bytes.get_or_create(&labels).set(number(folder.available));
-            self.stored_bytes.get_or_create(&labels).set(number(folder.stored));
-            self.disk_used_bytes.get_or_create(&labels).set(number(folder.disk_used));
-            if let Some(inodes) = folder.free_inodes {
+        for directory in &gauges.directories {
+            let labels = DirectoryLabels { folder: directory.path.clone() };
+            self.folder_failed.get_or_create(&labels).set(i64::from(directory.failed));
+            self.folder_draining.get_or_create(&labels).set(i64::from(directory.draining));
+            self.available_bytes.get_or_create(&labels).set(number(directory.available));
+            self.stored_bytes.get_or_create(&labels).set(number(directory.stored));
+            self.disk_used_bytes.get_or_create(&labels).set(number(directory.disk_used));
+            if let Some(inodes) = directory.free_inodes {
                 self.free_inodes.get_or_create(&labels).set(number(inodes));
             }
-            let sync = Duration::from_micros(folder.sync_us);
+            let sync = Duration::from_micros(directory.sync_us);
             self.sync_seconds.get_or_create(&labels).set(sync.as_secs_f64());
         }
     }

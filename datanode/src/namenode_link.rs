@@ -37,7 +37,7 @@ use tracing::{debug, error, info, warn};
 
 use self::watch::{Namenodes, watch_all};
 use crate::blocks::format::version_file::DirectoryIdentity;
-use crate::blocks::volume::FolderError;
+use crate::blocks::volume::DirectoryError;
 use crate::driver::LinkEvent;
 use crate::engine::namenode_choice::{Leave, NamenodeChoice};
 use crate::node::Node;
@@ -85,7 +85,7 @@ pub enum LinkError {
     Join {
         /// The data directory's error.
         #[source]
-        source: FolderError,
+        source: DirectoryError,
     },
     /// The datanode has no certificate for its secured cluster, and cannot get one.
     #[error("the datanode cannot enroll")]

@@ -25,7 +25,7 @@ use crate::blocks::startup::{
     Duplicate, Scan, open_layouts, remove_duplicate, require_one, resolve_duplicate, scan,
 };
 use crate::blocks::store::BlockStore;
-use crate::blocks::volume::{FolderError, Volume};
+use crate::blocks::volume::{DirectoryError, Volume};
 use crate::buffers::BufferPool;
 use crate::config::{BadSetting, DatanodeConfig};
 use crate::degraded_reads::DegradedReads;
@@ -58,11 +58,11 @@ pub enum DatanodeError {
     Setting(#[from] BadSetting),
     /// A data directory cannot be used.
     #[error("cannot use the data directory {}", path.display())]
-    Folder {
+    Directory {
         /// The path of the data directory.
         path: PathBuf,
         /// The cause of the failure.
-        source: FolderError,
+        source: DirectoryError,
     },
     /// The datanode cannot listen on an address.
     #[error("cannot listen at {address}")]
@@ -322,7 +322,7 @@ async fn open_store(
     config: &DatanodeConfig,
     seams: &Seams,
 ) -> Result<(Arc<BlockStore>, DirectoryIdentity), DatanodeError> {
-    let failed = |(path, source)| DatanodeError::Folder { path, source };
+    let failed = |(path, source)| DatanodeError::Directory { path, source };
     let layouts: Vec<Layout> = config.dirs.iter().cloned().map(Layout::new).collect();
     let reserve = config.reserve_bytes.0;
     let auto_format = config.auto_format;
@@ -350,7 +350,7 @@ async fn open_store(
         let scanned = scan
             .await
             .map_err(|panicked| DatanodeError::Threads { source: io::Error::other(panicked) })?;
-        match scanned.map_err(FolderError::io("listing its replicas")) {
+        match scanned.map_err(DirectoryError::io("listing its replicas")) {
             Ok(scan) => found.push(scan),
             Err(cause) if cause.is_broken_disk() => {
                 volume.give_up(&cause);
@@ -428,7 +428,7 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
 }
 
 fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replica) {
-    let folder = |replica: &Replica| store.volume(replica.volume).layout().root().to_owned();
+    let directory = |replica: &Replica| store.volume(replica.volume).layout().root().to_owned();
     let held = |store: &BlockStore| store.state().inventory.get(key);
     let Some(mut first) = held(store) else { return };
     // Prefer the synced copy. An unsynced copy can pass verification and still be lost in a power failure, so the
@@ -443,7 +443,7 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
     if judged == Duplicate::LeaveSecond && !first.is_good() {
         judged = resolve_duplicate(&first, &second, || false);
     }
-    let (kept, other) = (folder(&first), folder(&second));
+    let (kept, other) = (directory(&first), directory(&second));
     let (kept, other) = (kept.display(), other.display());
     warn!(%key, first = %kept, second = %other, ?judged, "replica found in two data directories");
     match judged {

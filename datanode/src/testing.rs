@@ -34,7 +34,7 @@ pub(crate) fn bytes(length: usize) -> Vec<u8> {
 }
 
 /// Creates an empty temporary directory, in memory (`/dev/shm`) if possible, for tests that fill thousands of them.
-pub(crate) fn folder() -> TempDir {
+pub(crate) fn temp_dir() -> TempDir {
     let memory = Path::new("/dev/shm");
     let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
     made.unwrap()
@@ -126,12 +126,12 @@ pub(crate) fn try_store_block(
 /// Returns the relative paths of all files in a data directory, except `VERSION`, `LOCK`, `DIRECTORIES` and `SPARE`.
 pub(crate) fn files(root: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    let mut folders = vec![root.to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    let mut directories = vec![root.to_path_buf()];
+    while let Some(dir) = directories.pop() {
+        for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else {
                 found.insert(path.strip_prefix(root).unwrap().to_string_lossy().into_owned());
             }

@@ -31,7 +31,7 @@ use crate::engine::startup_plan::Place;
 use crate::server::build_store;
 use crate::testing::cluster::key;
 use crate::testing::open::LOSSES;
-use crate::testing::{bytes, folder, healthy_disk, reclaim_all, tree_of, try_store_block};
+use crate::testing::{bytes, healthy_disk, reclaim_all, temp_dir, tree_of, try_store_block};
 
 /// A block that is synced and acknowledged before the scenario starts.
 const HELD: u64 = 1;
@@ -339,7 +339,8 @@ fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
             match scan(volume) {
                 Ok(scan) => found.push(scan),
                 Err(cause) => {
-                    volume.give_up(&super::volume::FolderError::io("listing its replicas")(cause));
+                    volume
+                        .give_up(&super::volume::DirectoryError::io("listing its replicas")(cause));
                 }
             }
         }
@@ -351,9 +352,9 @@ fn restart(root: &Path) -> Arc<BlockStore> {
     start(healthy_disk(), root).expect("a start needs no help")
 }
 
-fn world(folders: usize) -> World {
-    let root = folder();
-    ["one", "two"][..folders].iter().for_each(|name| {
+fn world(directories: usize) -> World {
+    let root = temp_dir();
+    ["one", "two"][..directories].iter().for_each(|name| {
         std::fs::create_dir(root.path().join(name)).unwrap();
     });
     let disk = UnreliableDisk::over(root.path()).unwrap();
@@ -376,8 +377,8 @@ fn world(folders: usize) -> World {
 }
 
 /// Runs a scenario without faults. Returns its number of disk operations, and how many of them modify the disk.
-fn operations_of(scenario: &Scenario, folders: usize) -> (u64, u64) {
-    let mut world = world(folders);
+fn operations_of(scenario: &Scenario, directories: usize) -> (u64, u64) {
+    let mut world = world(directories);
     let before = (world.disk.operations(), world.disk.changes());
     (scenario.run)(&world.store, &mut world.promises);
     (world.disk.operations() - before.0, world.disk.changes() - before.1)
@@ -404,8 +405,8 @@ fn replicas(store: &BlockStore) -> BTreeMap<ReplicaKey, Replica> {
 /// Returns all replica files in all data directories, including unfinished, quarantined and deleted ones.
 fn files(root: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
-    for folder in layouts(root).iter().flat_map(Layout::folders) {
-        for entry in std::fs::read_dir(folder).into_iter().flatten() {
+    for dir in layouts(root).iter().flat_map(Layout::directories) {
+        for entry in std::fs::read_dir(dir).into_iter().flatten() {
             let path = entry.unwrap().path();
             if path.is_file() {
                 found.insert(path);

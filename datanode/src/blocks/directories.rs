@@ -20,21 +20,21 @@ use tracing::warn;
 
 use super::format::directories_file::{FILE_BYTES_MAX, decode, encode};
 use super::format::layout::Layout;
-use super::volume::{FolderError, Volume, read_identity};
+use super::volume::{DirectoryError, Volume, read_identity};
 
 /// Marks the empty directory `dir` as a new or replacement disk, creating it if necessary. A datanode formats it when
 /// it is added. Returns `false`, and changes nothing, if it is already a data directory.
 ///
 /// # Errors
 /// If it cannot be read or written, or contains replicas of an unknown datanode.
-pub fn prepare_directory(disk: &dyn Disk, dir: &Path) -> Result<bool, FolderError> {
+pub fn prepare_directory(disk: &dyn Disk, dir: &Path) -> Result<bool, DirectoryError> {
     let layout = Layout::new(dir.to_owned());
     if read_identity(disk, &layout)?.is_some() {
         return Ok(false);
     }
-    create_dir_durably(disk, dir).map_err(FolderError::io("creating the directory"))?;
+    create_dir_durably(disk, dir).map_err(DirectoryError::io("creating the directory"))?;
     write_file_durably(disk, &layout.format_marker(), b"")
-        .map_err(FolderError::io("writing the FORMAT file"))?;
+        .map_err(DirectoryError::io("writing the FORMAT file"))?;
     Ok(true)
 }
 
@@ -141,7 +141,7 @@ impl KnownDirectories {
             Ok(None) => {}
             // An inaccessible directory counts as unmounted too. Mount points are often made inaccessible, so that
             // nothing is written to them by mistake.
-            Err(FolderError::Io { source, .. }) if was_used => {
+            Err(DirectoryError::Io { source, .. }) if was_used => {
                 return Some(format!(
                     "cannot read the directory: {source}; check its disk and owner"
                 ));
@@ -193,10 +193,10 @@ pub(super) fn update(
     disk: &dyn Disk,
     layout: &Layout,
     paths: &BTreeSet<PathBuf>,
-) -> Result<(), FolderError> {
+) -> Result<(), DirectoryError> {
     if has_marker(disk, &layout.format_marker()) {
         disk.remove_file(&layout.format_marker())
-            .map_err(FolderError::io("deleting the FORMAT file"))?;
+            .map_err(DirectoryError::io("deleting the FORMAT file"))?;
     }
     let is_current = match read_list(disk, layout) {
         Ok(listed) => listed == *paths,
@@ -207,7 +207,7 @@ pub(super) fn update(
         return Ok(());
     }
     write_file_durably(disk, &layout.directories_file(), &encode(paths))
-        .map_err(FolderError::io("writing the DIRECTORIES file"))
+        .map_err(DirectoryError::io("writing the DIRECTORIES file"))
 }
 
 fn read_list(disk: &dyn Disk, layout: &Layout) -> io::Result<BTreeSet<PathBuf>> {

@@ -19,7 +19,7 @@ use super::format::version_file::DirectoryIdentity;
 use super::migrate::old_log;
 use super::startup::scan;
 use super::store::BlockStore;
-use super::volume::{FolderError, Volume, read_identity};
+use super::volume::{DirectoryError, Volume, read_identity};
 use crate::config::DatanodeConfig;
 use crate::engine::replica::VolumeIndex;
 
@@ -139,11 +139,11 @@ impl BlockStore {
             .slots
             .get(index)
             .ok_or("too many directories were added; restart the datanode")?;
-        let failed = |cause: FolderError| with_causes(&cause);
+        let failed = |cause: DirectoryError| with_causes(&cause);
         let may_format = origin == Origin::Settings && config.auto_format && former.is_none();
         match read_identity(&*disk, &layout).map_err(failed)? {
             Some(found) if found.node != identity.node => {
-                return Err(failed(FolderError::OtherNode {
+                return Err(failed(DirectoryError::OtherNode {
                     expected: identity.node,
                     found: found.node,
                 }));
@@ -179,9 +179,9 @@ impl BlockStore {
     }
 
     /// Makes sure that the next start finds the `new` directory, before it gets any replica.
-    fn introduce(&self, new: &Volume, is_unlisted: bool) -> Result<(), FolderError> {
+    fn introduce(&self, new: &Volume, is_unlisted: bool) -> Result<(), DirectoryError> {
         let marked = new.set_unlisted(is_unlisted).and_then(|()| new.set_draining(false));
-        marked.map_err(FolderError::io("writing to the directory"))?;
+        marked.map_err(DirectoryError::io("writing to the directory"))?;
         let working: Vec<&Volume> =
             self.volumes().into_iter().map(AsRef::as_ref).filter(|it| !it.has_failed()).collect();
         let group = |it: &&Volume| {
@@ -189,7 +189,7 @@ impl BlockStore {
         };
         if let Some(group) = working.iter().find_map(group) {
             let written = write_file_durably(new.disk(), &new.layout().group_file(), &group);
-            written.map_err(FolderError::io("writing the GROUP file"))?;
+            written.map_err(DirectoryError::io("writing the GROUP file"))?;
         }
         let all = self.disks.all().map(AsRef::as_ref).chain([new]);
         let paths: BTreeSet<_> = all.map(|it| absolute(it.layout().root())).collect();

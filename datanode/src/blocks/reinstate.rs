@@ -147,7 +147,7 @@ impl BlockStore {
             volume.disk().sync_dir(&path).map_err(StoreError::disk(&path, "reinstating a replica"))
         };
         let moved = move_files(volume, &name, Place::Quarantine, Place::Blocks)
-            .and_then(|()| sync(volume.layout().folder(Place::Blocks, key.block)))
+            .and_then(|()| sync(volume.layout().directory(Place::Blocks, key.block)))
             .and_then(|()| sync(volume.layout().place(Place::Quarantine)));
         if let Err(failure) = &moved {
             volume.note_error(failure);

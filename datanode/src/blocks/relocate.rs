@@ -159,6 +159,6 @@ fn publish(target: &Volume, name: &ReplicaName, sidecar: &[u8]) -> io::Result<()
         disk.rename(&aside, &unsynced)
     });
     renamed.inspect_err(|_| remove_unfinished(target, &aside))?;
-    disk.sync_dir(&target.layout().folder(Place::Blocks, name.key.block))?;
+    disk.sync_dir(&target.layout().directory(Place::Blocks, name.key.block))?;
     disk.rename(&unsynced, &file(Place::Blocks, FileKind::Side))
 }

@@ -22,7 +22,7 @@ use super::format::version_file::DirectoryIdentity;
 use super::migrate::old_log;
 use super::pack::load::Loader;
 use super::removal::{empty_trash, move_files};
-use super::volume::{FolderError, Volume};
+use super::volume::{DirectoryError, Volume};
 use super::write::hashes_file::HashesFile;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::{Found, Place, StartupState, plan};
@@ -75,7 +75,7 @@ struct Entry {
 }
 
 /// The path of a data directory, and the reason why it cannot be used.
-pub(crate) type Refused = (PathBuf, FolderError);
+pub(crate) type Refused = (PathBuf, DirectoryError);
 
 /// Like [`open_layouts`], with the default layout and automatic formatting.
 #[cfg(test)]
@@ -126,12 +126,12 @@ pub(crate) fn open_layouts(
         let refused = |cause| (volume.layout().root().to_owned(), cause);
         let expected = *node.get_or_insert(identity.node);
         if expected != identity.node {
-            return Err(refused(FolderError::OtherNode { expected, found: identity.node }));
+            return Err(refused(DirectoryError::OtherNode { expected, found: identity.node }));
         }
         if let Some(found) = identity.cluster {
             let expected = *cluster.get_or_insert(found);
             if expected != found {
-                return Err(refused(FolderError::OtherCluster { expected, found }));
+                return Err(refused(DirectoryError::OtherCluster { expected, found }));
             }
         }
     }
@@ -143,7 +143,8 @@ pub(crate) fn open_layouts(
             let root = volume.layout().root().to_owned();
             info!(directory = %root.display(), node = %identity.node, "setting up a data directory");
             let discarded = if found.is_none() { old_log::discard(&volume) } else { Ok(()) };
-            let discarded = discarded.map_err(FolderError::io("removing an old small-block log"));
+            let discarded =
+                discarded.map_err(DirectoryError::io("removing an old small-block log"));
             match discarded.and_then(|()| volume.adopt(&identity)) {
                 Err(cause) if cause.is_broken_disk() => volume.give_up(&cause),
                 adopted => adopted.map_err(|cause| (root, cause))?,
@@ -165,7 +166,7 @@ pub(crate) fn require_one(volumes: &[Arc<Volume>]) -> Result<(), Refused> {
     let Some(first) = volumes.first() else { return Ok(()) };
     match first.failure() {
         Some(why) if volumes.iter().all(|volume| volume.has_failed()) => {
-            Err((first.layout().root().to_owned(), FolderError::AllFailed { why }))
+            Err((first.layout().root().to_owned(), DirectoryError::AllFailed { why }))
         }
         _ => Ok(()),
     }
@@ -189,9 +190,9 @@ pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
     for place in [Place::Quarantine, Place::Writing, Place::Trash] {
         list(volume, place, &volume.layout().place(place), &mut aside, &mut scan)?;
     }
-    for folder in volume.layout().shards() {
+    for directory in volume.layout().shards() {
         let mut files = BTreeMap::new();
-        list(volume, Place::Blocks, &folder, &mut files, &mut scan)?;
+        list(volume, Place::Blocks, &directory, &mut files, &mut scan)?;
         for (key, mut files) in files {
             if let Some(also) = aside.remove(&key) {
                 files.unite(also);
@@ -228,13 +229,13 @@ fn assign_hashes(volume: &Volume, scan: &mut Scan) {
 fn list(
     volume: &Volume,
     place: Place,
-    folder: &Path,
+    directory: &Path,
     files: &mut BTreeMap<ReplicaKey, Files>,
     scan: &mut Scan,
 ) -> io::Result<()> {
     let is_needed = |name: &str| place != Place::Trash && ReplicaName::parse(name).is_some();
-    for entry in volume.list_readable(folder, is_needed)? {
-        let path = folder.join(&entry.name);
+    for entry in volume.list_readable(directory, is_needed)? {
+        let path = directory.join(&entry.name);
         let parsed = ReplicaName::parse(&entry.name).filter(|(name, kind)| {
             // Treat a file in the wrong shard as unknown, because it could not be found again by its name.
             !entry.is_dir && volume.layout().file(place, name, *kind) == path

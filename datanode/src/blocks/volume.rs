@@ -40,7 +40,7 @@ const CHECK_FILE_BYTES: usize = 8;
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DirectoryError {
     /// Another process has locked the directory.
     #[error("another process is using this data directory")]
     InUse,
@@ -85,7 +85,7 @@ pub enum FolderError {
     },
 }
 
-impl FolderError {
+impl DirectoryError {
     pub(crate) fn io(during: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { during, source }
     }
@@ -157,20 +157,20 @@ impl Volume {
         layout: Layout,
         index: VolumeIndex,
         reserve_bytes: u64,
-    ) -> Result<(Self, Option<DirectoryIdentity>), FolderError> {
+    ) -> Result<(Self, Option<DirectoryIdentity>), DirectoryError> {
         let root = layout.root();
         let failed = |during, path: &Path, cause| {
-            FolderError::io(during)(explained(&*disk, root, path, cause))
+            DirectoryError::io(during)(explained(&*disk, root, path, cause))
         };
-        create_dir_durably(&*disk, root).map_err(FolderError::io("creating the directory"))?;
+        create_dir_durably(&*disk, root).map_err(DirectoryError::io("creating the directory"))?;
         let lock = disk.lock_dir(root).map_err(|source| match source.kind() {
-            io::ErrorKind::WouldBlock => FolderError::InUse,
+            io::ErrorKind::WouldBlock => DirectoryError::InUse,
             _ => failed("locking the directory", &root.join("LOCK"), source),
         })?;
         let identity = read_identity(&*disk, &layout)?;
         make_private(&*disk, root);
         let file_system_id =
-            disk.file_system_id(root).map_err(FolderError::io("identifying its file system"))?;
+            disk.file_system_id(root).map_err(DirectoryError::io("identifying its file system"))?;
         let volume = Self {
             file_system_id,
             lock: Mutex::new(Some(lock)),
@@ -188,7 +188,7 @@ impl Volume {
         disk: Arc<dyn Disk>,
         layout: Layout,
         index: VolumeIndex,
-        cause: &FolderError,
+        cause: &DirectoryError,
     ) -> Self {
         let volume = Self::of(disk, layout, index, 0);
         volume.give_up(cause);
@@ -234,8 +234,8 @@ impl Volume {
     }
 
     /// Marks the data directory as failed because of an I/O error at start-up.
-    pub(crate) fn give_up(&self, cause: &FolderError) {
-        if let FolderError::Io { during, source } = cause {
+    pub(crate) fn give_up(&self, cause: &DirectoryError) {
+        if let DirectoryError::Io { during, source } = cause {
             self.fail(during, self.layout.root(), source);
         }
     }
@@ -245,21 +245,21 @@ impl Volume {
     /// # Errors
     ///
     /// Fails if the directory cannot be written.
-    pub(crate) fn adopt(&self, identity: &DirectoryIdentity) -> Result<(), FolderError> {
+    pub(crate) fn adopt(&self, identity: &DirectoryIdentity) -> Result<(), DirectoryError> {
         // Create the subdirectories before the `VERSION` file, because that file implies that they exist.
-        for folder in self.layout.folders() {
+        for directory in self.layout.directories() {
             self.disk
-                .create_dir_all(&folder)
-                .map_err(FolderError::io("creating its subdirectories"))?;
+                .create_dir_all(&directory)
+                .map_err(DirectoryError::io("creating its subdirectories"))?;
         }
-        for folder in [self.layout.place(Place::Blocks), self.layout.root().to_owned()] {
-            self.disk.sync_dir(&folder).map_err(FolderError::io("syncing the directory"))?;
+        for directory in [self.layout.place(Place::Blocks), self.layout.root().to_owned()] {
+            self.disk.sync_dir(&directory).map_err(DirectoryError::io("syncing the directory"))?;
         }
         let written = self.disk.file_bytes(&self.layout.packs()).and_then(|packs| {
             let version = identity.encode(packs.is_some());
             write_file_durably(&*self.disk, &self.layout.version_file(), &version)
         });
-        written.map_err(FolderError::io("writing the VERSION file"))
+        written.map_err(DirectoryError::io("writing the VERSION file"))
     }
 
     /// Returns this directory's position in the configured list of data directories.
@@ -376,8 +376,8 @@ impl Volume {
     pub(crate) fn mark_unresponsive(&self, waited: Duration) {
         let mut failure = self.failure.lock();
         if !failure.as_ref().is_some_and(|failure| failure.silent) {
-            let folder = self.layout.root().display();
-            error!(directory = %folder, ?waited, "data directory is unresponsive; marked as failed");
+            let directory = self.layout.root().display();
+            error!(%directory, ?waited, "data directory is unresponsive; marked as failed");
             *failure = Some(Failure { why: format!("no response for {waited:?}"), silent: true });
         }
     }
@@ -464,8 +464,8 @@ impl Volume {
         }
         let mut failure = self.failure.lock();
         if failure.is_none() {
-            let folder = self.layout.root().display();
-            error!(directory = %folder, during, %cause, "data directory failed; it accepts no more blocks");
+            let directory = self.layout.root().display();
+            error!(%directory, during, %cause, "data directory failed; it accepts no more blocks");
             *failure = Some(Failure { why: format!("{during}: {cause}"), silent: false });
         }
     }
@@ -542,7 +542,7 @@ impl Drop for Reservation {
 pub(super) fn read_identity(
     disk: &dyn Disk,
     layout: &Layout,
-) -> Result<Option<DirectoryIdentity>, FolderError> {
+) -> Result<Option<DirectoryIdentity>, DirectoryError> {
     match read_file_bounded(disk, &layout.version_file(), 16 * VERSION_FILE_BYTES as u64) {
         Ok(bytes) => Ok(Some(DirectoryIdentity::decode(&bytes)?)),
         Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
@@ -550,26 +550,28 @@ pub(super) fn read_identity(
         }
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
             if holds_replicas(disk, layout)? {
-                Err(FolderError::NoVersion)
+                Err(DirectoryError::NoVersion)
             } else {
                 Ok(None)
             }
         }
         Err(cause) => {
             let source = explained(disk, layout.root(), &layout.version_file(), cause);
-            Err(FolderError::Io { during: "reading the VERSION file", source })
+            Err(DirectoryError::Io { during: "reading the VERSION file", source })
         }
     }
 }
 
 /// Returns whether any of the subdirectories for replicas contains a file.
-fn holds_replicas(disk: &dyn Disk, layout: &Layout) -> Result<bool, FolderError> {
-    for folder in layout.folders().into_iter().chain([layout.packs()]) {
-        match disk.list(&folder) {
+fn holds_replicas(disk: &dyn Disk, layout: &Layout) -> Result<bool, DirectoryError> {
+    for directory in layout.directories().into_iter().chain([layout.packs()]) {
+        match disk.list(&directory) {
             Ok(entries) if entries.iter().any(|entry| !entry.is_dir) => return Ok(true),
             Ok(_) => {}
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(FolderError::Io { during: "listing the directory", source }),
+            Err(source) => {
+                return Err(DirectoryError::Io { during: "listing the directory", source });
+            }
         }
     }
     Ok(false)

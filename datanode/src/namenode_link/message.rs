@@ -46,7 +46,7 @@ pub(crate) fn compose(
         quarantined,
         left_open,
         withdrawn,
-        folders: volumes
+        directories: volumes
             .iter()
             .zip(shown)
             .map(|(volume, directory)| gauges(volume, directory))

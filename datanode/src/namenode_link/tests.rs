@@ -330,9 +330,9 @@ async fn a_delete_command_removes_only_the_named_replica_and_is_reported() {
     assert_eq!((event.block_id, event.generation, event.kind()), expected);
     let count = stream.until(|message| (message.replica_count == 1).then_some(1)).await;
     assert_eq!(count, 1);
-    let folder = datanode.dir.path().join("blocks");
-    assert!(folder.join("01/0000000000000001_1_1001.data").exists());
-    assert!(!folder.join("02/0000000000000002_1_1002.data").exists());
+    let dir = datanode.dir.path().join("blocks");
+    assert!(dir.join("01/0000000000000001_1_1001.data").exists());
+    assert!(!dir.join("02/0000000000000002_1_1002.data").exists());
 }
 
 #[tokio::test]

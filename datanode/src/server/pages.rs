@@ -170,10 +170,13 @@ mod tests {
         node.store.volumes()[0].mark_unresponsive(Duration::from_secs(30));
         let health = health(&node.node);
         assert!(!health.healthy);
-        let folder = node.dir.path().display().to_string();
-        assert_eq!(health.details["failed_folders"][0], format!("{folder}: no response for 30s"));
+        let directory = node.dir.path().display().to_string();
+        assert_eq!(
+            health.details["failed_folders"][0],
+            format!("{directory}: no response for 30s")
+        );
         let page = page(&node.node);
-        assert!(page.contains(&folder) && page.contains("no response for 30s"), "{page}");
+        assert!(page.contains(&directory) && page.contains("no response for 30s"), "{page}");
     }
 
     #[tokio::test]

@@ -19,12 +19,12 @@ fn config(dirs: &[&tempfile::TempDir]) -> DatanodeConfig {
     }
 }
 
-fn folder() -> tempfile::TempDir {
+fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
 }
 
 fn with_replica(content: &[u8]) -> tempfile::TempDir {
-    let dir = folder();
+    let dir = temp_dir();
     let store = open_store(Arc::new(RealDisk), &[dir.path()]);
     store_block(&store, key(1), content, true);
     dir
@@ -50,7 +50,7 @@ fn data_file(dir: &tempfile::TempDir, length: usize) -> PathBuf {
 #[tokio::test]
 async fn it_starts_without_a_namenode_and_stops_cleanly() {
     let tasks = BackgroundTasks::default();
-    let dir = folder();
+    let dir = temp_dir();
     let http = Some("127.0.0.1:0".to_owned());
     let config = DatanodeConfig { http, ..config(&[&dir]) };
     let handle = run(config, Seams::system(), &tasks).await.unwrap();
@@ -63,14 +63,17 @@ async fn it_starts_without_a_namenode_and_stops_cleanly() {
 #[tokio::test]
 async fn startup_errors_name_their_cause() {
     let tasks = BackgroundTasks::default();
-    let dir = folder();
+    let dir = temp_dir();
     let refused = run(DatanodeConfig::default(), Seams::system(), &tasks).await.unwrap_err();
     assert!(matches!(refused, DatanodeError::Setting(_)), "{refused}");
     let taken = run(config(&[&dir]), Seams::system(), &tasks).await.unwrap();
     let again = run(config(&[&dir]), Seams::system(), &tasks).await.unwrap_err();
-    assert!(matches!(&again, DatanodeError::Folder { source: FolderError::InUse, .. }), "{again}");
+    assert!(
+        matches!(&again, DatanodeError::Directory { source: DirectoryError::InUse, .. }),
+        "{again}"
+    );
     let listen = taken.local_addr().to_owned();
-    let other = folder();
+    let other = temp_dir();
     let refused =
         run(DatanodeConfig { listen, ..config(&[&other]) }, Seams::system(), &tasks).await;
     assert!(matches!(refused, Err(DatanodeError::Listen { .. })));
@@ -109,7 +112,7 @@ async fn one_of_two_good_duplicates_in_two_directories_is_removed() {
 
 #[tokio::test]
 async fn of_two_copies_the_one_on_stable_storage_is_kept() {
-    let (one, two) = (folder(), with_replica(&bytes(500)));
+    let (one, two) = (temp_dir(), with_replica(&bytes(500)));
     let store = open_store(Arc::new(RealDisk), &[one.path()]);
     store_block(&store, key(1), &bytes(500), false);
     drop(store);
@@ -121,7 +124,7 @@ async fn of_two_copies_the_one_on_stable_storage_is_kept() {
 
 #[tokio::test]
 async fn an_unsynced_duplicate_of_a_corrupt_replica_is_synced_and_not_reported_as_corrupt() {
-    let (one, two) = (with_replica(&bytes(500)), folder());
+    let (one, two) = (with_replica(&bytes(500)), temp_dir());
     std::fs::remove_file(data_file(&one, 500).with_extension("side")).unwrap();
     store_block(&open_store(Arc::new(RealDisk), &[two.path()]), key(1), &bytes(500), false);
     same_node(&one, &two);
@@ -150,7 +153,7 @@ async fn of_a_damaged_and_a_good_copy_the_good_one_is_kept() {
 /// Creates two data directories of one datanode. The first has a replica, and the second an abandoned open copy of the
 /// same block.
 fn with_left(content: &[u8], sync: bool) -> (tempfile::TempDir, tempfile::TempDir, PathBuf) {
-    let (first, second) = (folder(), folder());
+    let (first, second) = (temp_dir(), temp_dir());
     let store = open_store(Arc::new(RealDisk), &[first.path()]);
     store_block(&store, key(1), content, sync);
     drop(open_store(Arc::new(RealDisk), &[second.path()]));
@@ -187,7 +190,7 @@ async fn an_abandoned_open_block_is_kept_if_its_replica_is_corrupt() {
 
 #[tokio::test]
 async fn a_thousand_replicas_are_found_from_their_names() {
-    let dir = folder();
+    let dir = temp_dir();
     {
         let store = open_store(Arc::new(RealDisk), &[dir.path()]);
         for block in 1..=1000 {
@@ -201,7 +204,7 @@ async fn a_thousand_replicas_are_found_from_their_names() {
 
 #[tokio::test]
 async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
-    let (one, two) = (with_replica(&bytes(500)), folder());
+    let (one, two) = (with_replica(&bytes(500)), temp_dir());
     let disk = UnreliableDisk::untracked();
     drop(opened(&[&one, &two]).await);
     let dead = two.path().file_name().unwrap().to_string_lossy().into_owned();
@@ -220,6 +223,6 @@ async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
     disk.fail(Operation::List, "blocks", 5);
     let seams = Seams { disk: disk.handle(), ..Seams::system() };
     let refused = super::open_store(&config(&[&one, &two]), &seams).await.err().unwrap();
-    let DatanodeError::Folder { source, .. } = refused else { panic!("{refused}") };
-    assert!(matches!(source, FolderError::AllFailed { .. }), "{source}");
+    let DatanodeError::Directory { source, .. } = refused else { panic!("{refused}") };
+    assert!(matches!(source, DirectoryError::AllFailed { .. }), "{source}");
 }

@@ -129,12 +129,13 @@ impl TestNode {
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut found = Vec::new();
         let places = ["blocks", "writing", "quarantine", "trash"];
-        let mut folders: Vec<_> = places.iter().map(|place| self.dir.path().join(place)).collect();
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).unwrap() {
+        let mut directories: Vec<_> =
+            places.iter().map(|place| self.dir.path().join(place)).collect();
+        while let Some(dir) = directories.pop() {
+            for entry in std::fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();
                 if path.is_dir() {
-                    folders.push(path);
+                    directories.push(path);
                 } else {
                     found.push(path.strip_prefix(self.dir.path()).unwrap().to_owned());
                 }

@@ -11,7 +11,7 @@ use doldam_proto::id::{BlockId, Generation};
 use doldam_runtime::disk::unreliable::{Bytes, Fault, Names, UnreliableDisk};
 use tempfile::TempDir;
 
-use super::{folder, healthy_disk, open_store, store_over, tree_of};
+use super::{healthy_disk, open_store, store_over, temp_dir, tree_of};
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::Layout;
 use crate::blocks::format::sidecar::groups_of;
@@ -182,7 +182,7 @@ pub(crate) fn crash_at_every_step<T>(
 ) {
     for lost in LOSSES {
         for step in 0.. {
-            let dir = folder();
+            let dir = temp_dir();
             let disk = UnreliableDisk::over(dir.path()).unwrap();
             let layout = Layout::with_two_shards(dir.path().to_owned());
             let store = store_over(Arc::new(disk.clone()), [layout.clone()], 0, 0);

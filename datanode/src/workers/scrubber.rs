@@ -99,9 +99,9 @@ impl Scrubber {
                     }
                 }
                 Step::PassDone => {
-                    let folder = self.volume.layout().root().display();
+                    let directory = self.volume.layout().root().display();
                     let (passes, bytes) = (self.position.passes, self.position.pass_bytes);
-                    info!(directory = %folder, passes, bytes, "finished a scrub pass over a data directory");
+                    info!(%directory, passes, bytes, "finished a scrub pass over a data directory");
                     self.save().await;
                 }
                 Step::Wait(wait) => self.pause(wait.min(POLL_INTERVAL)).await,
@@ -181,9 +181,9 @@ impl Scrubber {
     fn show(&self) {
         let oldest_ms = self.position.oldest_ms(self.node.seams.clock.wall_ms());
         self.volume.note_scrub(self.position);
-        let folder = self.volume.layout().root().display().to_string();
+        let directory = self.volume.layout().root().display().to_string();
         let ScrubPosition { passes, pass_bytes, .. } = self.position;
-        self.node.metrics.scrub_progress(&folder, passes, pass_bytes, oldest_ms);
+        self.node.metrics.scrub_progress(&directory, passes, pass_bytes, oldest_ms);
     }
 
     async fn save(&mut self) {
@@ -194,8 +194,8 @@ impl Scrubber {
         let (volume, position) = (Arc::clone(&self.volume), self.position);
         let saved = run_blocking(move || save_position(&volume, &position)).await;
         if let Ok(Err(cause)) = saved {
-            let folder = self.volume.layout().root().display();
-            warn!(directory = %folder, %cause, "cannot save the scrubber's position");
+            let directory = self.volume.layout().root().display();
+            warn!(%directory, %cause, "cannot save the scrubber's position");
         }
     }
 

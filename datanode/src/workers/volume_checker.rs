@@ -115,8 +115,8 @@ impl Watch {
         let (store, index) = (Arc::clone(&self.node.store), self.volume.index());
         let taken_out = run_blocking(move || store.withdraw_replicas(index)).await;
         let replicas = taken_out.unwrap_or_default();
-        let folder = self.volume.layout().root().display();
-        warn!(directory = %folder, replicas, "its replicas are unavailable; the namenode re-replicates them");
+        let directory = self.volume.layout().root().display();
+        warn!(%directory, replicas, "its replicas are unavailable; the namenode re-replicates them");
         if self.node.store.volumes().iter().all(|volume| volume.has_failed()) {
             error!("every data directory has failed: this datanode accepts no blocks");
         }
@@ -129,12 +129,12 @@ impl Watch {
             return;
         }
         let (volume, uuid) = (Arc::clone(&self.volume), self.node.membership.uuid);
-        let folder = self.volume.layout().root().display();
+        let directory = self.volume.layout().root().display();
         let is_ours = self.ask(self.node.config.disk_timeout.0, move || volume.is_ours(uuid)).await;
         match is_ours {
             Ok(Ok(())) => {}
             Ok(Err(cause)) => {
-                return warn!(directory = %folder, %cause, "a failed data directory is also unreadable");
+                return warn!(%directory, %cause, "a failed data directory is also unreadable");
             }
             Err(Silent) => return,
         }
@@ -171,7 +171,7 @@ impl Watch {
                 Ok(None) | Err(Silent) => break,
             }
         }
-        info!(directory = %folder, vouched, unreadable, "searched a failed data directory for last replicas");
+        info!(%directory, vouched, unreadable, "searched a failed data directory for last replicas");
     }
 }
 

@@ -22,8 +22,8 @@ fn drain(world: &World) {
         move_from(&world.store, 0);
         // The deletions reach the source's disk as early as they can.
         let source = world.store.volumes()[0];
-        for folder in source.layout().folders() {
-            _ = source.disk().sync_dir(&folder);
+        for dir in source.layout().directories() {
+            _ = source.disk().sync_dir(&dir);
         }
     }
 }

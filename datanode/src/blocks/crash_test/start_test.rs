@@ -131,7 +131,7 @@ fn restart_elsewhere() -> Arc<BlockStore> {
 #[test]
 fn data_directories_open_after_a_crash_at_any_step_of_formatting() {
     let adopt = |fault: Option<Fault>| {
-        let root = folder();
+        let root = temp_dir();
         let disk = UnreliableDisk::over(root.path()).unwrap();
         if let Some(fault) = fault {
             disk.plan(fault);

@@ -13,7 +13,7 @@ struct Machine(TempDir);
 
 impl Machine {
     fn new() -> Self {
-        Self(crate::testing::folder())
+        Self(crate::testing::temp_dir())
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -247,7 +247,7 @@ impl Layout {
     }
 
     /// Returns the directory that holds the files of `block` while they are in `place`.
-    pub(crate) fn folder(&self, place: Place, block: BlockId) -> PathBuf {
+    pub(crate) fn directory(&self, place: Place, block: BlockId) -> PathBuf {
         match place {
             Place::Blocks => self.shard((block.0 % u64::from(self.shards)) as u32),
             Place::Quarantine | Place::Writing | Place::Trash => self.place(place),
@@ -256,11 +256,11 @@ impl Layout {
 
     /// Returns the path of one file of a replica.
     pub(crate) fn file(&self, place: Place, name: &ReplicaName, kind: FileKind) -> PathBuf {
-        self.folder(place, name.key.block).join(name.file(kind))
+        self.directory(place, name.key.block).join(name.file(kind))
     }
 
     /// Returns every subdirectory that must exist, with parents before their children.
-    pub(crate) fn folders(&self) -> Vec<PathBuf> {
+    pub(crate) fn directories(&self) -> Vec<PathBuf> {
         let places = [Place::Blocks, Place::Quarantine, Place::Writing, Place::Trash];
         let places = places.map(|place| self.place(place)).into_iter();
         places.chain(self.shards()).collect()

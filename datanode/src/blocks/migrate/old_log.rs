@@ -51,7 +51,7 @@ pub(crate) fn replay(volume: &Volume, loader: &mut Loader<'_>) -> io::Result<()>
             && bytes(FileKind::Data)? >= Some(header.length)
         {
             // The files were synced, but their names may not be.
-            directories.insert(volume.layout().folder(Place::Blocks, key.block));
+            directories.insert(volume.layout().directory(Place::Blocks, key.block));
             continue;
         }
         let (length, file_offset) = (header.length as u32, header.file_offset);

@@ -13,7 +13,7 @@ use crate::blocks::store::BlockStore;
 use crate::engine::replica::{Replica, ReplicaState};
 use crate::testing::cluster::key;
 use crate::testing::{
-    Operation, UnreliableDisk, bytes, folder, open_packing_store, reclaim_all, tree_of,
+    Operation, UnreliableDisk, bytes, open_packing_store, reclaim_all, temp_dir, tree_of,
 };
 
 const ROOT: &str = "/data";
@@ -94,7 +94,7 @@ fn punching_holes_frees_space_on_a_full_disk_without_the_spare() {
 
 #[test]
 fn a_file_system_without_holes_frees_space_at_its_reserve() {
-    let dir = folder();
+    let dir = temp_dir();
     let disk = UnreliableDisk::untracked();
     let store = open_packing_store(disk.handle(), dir.path(), PACK_BYTES);
     let count = fill(&store, 40_000);

@@ -18,8 +18,8 @@ use crate::engine::replica::ReplicaKey;
 use crate::testing::cluster::{TestNode, frames, key, request, write_request};
 use crate::testing::open::append;
 use crate::testing::{
-    Operation, UnreliableDisk, bytes, files, folder, open_packing_store, reclaim_all, store_block,
-    tree_of,
+    Operation, UnreliableDisk, bytes, files, open_packing_store, reclaim_all, store_block,
+    temp_dir, tree_of,
 };
 
 struct Fixture {
@@ -48,7 +48,7 @@ const PACK_BYTES: u64 = 60 << 10;
 impl Fixture {
     /// Returns a store that has written the blocks from 1 to `count`, one at a time.
     fn with(count: u64) -> Self {
-        let (dir, disk) = (folder(), UnreliableDisk::untracked());
+        let (dir, disk) = (temp_dir(), UnreliableDisk::untracked());
         let store = open_packing_store(disk.handle(), dir.path(), PACK_BYTES);
         let fixture = Self { dir, disk, store };
         (1..=count).for_each(|block| fixture.write(block));

@@ -229,7 +229,9 @@ impl BlockStore {
                 let replica = self.find(key)?;
                 if self.sync_files(key, replica).is_ok() {
                     let volume = self.volume(replica.volume);
-                    _ = volume.disk().sync_dir(&volume.layout().folder(Place::Blocks, key.block));
+                    _ = volume
+                        .disk()
+                        .sync_dir(&volume.layout().directory(Place::Blocks, key.block));
                 }
                 Err(failure)
             }
@@ -268,10 +270,10 @@ impl BlockStore {
                 synced => synced,
             }
         });
-        let folder = volume.layout().folder(Place::Blocks, key.block);
+        let directory = volume.layout().directory(Place::Blocks, key.block);
         let named = synced.and_then(|()| {
-            let synced = volume.disk().sync_dir(&folder);
-            synced.map_err(StoreError::disk(&folder, "syncing a directory"))
+            let synced = volume.disk().sync_dir(&directory);
+            synced.map_err(StoreError::disk(&directory, "syncing a directory"))
         });
         let (old, new) = (path(FileKind::UnsyncedSide), path(FileKind::Side));
         let confirmed = named.and_then(|()| match volume.disk().rename(&old, &new) {
@@ -314,18 +316,18 @@ impl BlockStore {
         synced: Vec<(ReplicaKey, Replica)>,
     ) {
         let dir_of = |key: ReplicaKey, replica: Replica| {
-            self.volume(replica.volume).layout().folder(Place::Blocks, key.block)
+            self.volume(replica.volume).layout().directory(Place::Blocks, key.block)
         };
-        let folders: BTreeSet<PathBuf> =
+        let directories: BTreeSet<PathBuf> =
             synced.iter().map(|(key, replica)| dir_of(*key, *replica)).collect();
         let mut failed: BTreeSet<PathBuf> = BTreeSet::new();
-        for folder in folders {
+        for directory in directories {
             let volume = self.volume(index);
-            if let Err(cause) = volume.disk().sync_dir(&folder) {
-                let failure = StoreError::disk(&folder, "syncing a directory")(cause);
+            if let Err(cause) = volume.disk().sync_dir(&directory) {
+                let failure = StoreError::disk(&directory, "syncing a directory")(cause);
                 warn!(%failure, "a deferred sync failed");
                 volume.note_error(&failure);
-                failed.insert(folder);
+                failed.insert(directory);
             }
         }
         for (key, replica) in synced {

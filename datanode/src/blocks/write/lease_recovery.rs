@@ -175,10 +175,10 @@ impl BlockStore {
     fn fence_durably(self: &Arc<Self>, from: ReplicaKey, to: ReplicaKey) -> Result<(), StoreError> {
         let (file, _taken) = self.claim_open_file(from, to)?;
         self.rename_open(&file, from, to)?;
-        let folder = file.volume.layout().place(Place::Writing);
-        let synced = file.volume.disk().sync_dir(&folder);
+        let directory = file.volume.layout().place(Place::Writing);
+        let synced = file.volume.disk().sync_dir(&directory);
         synced
-            .map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
+            .map_err(StoreError::disk(directory, "syncing the directory of open blocks"))
             .inspect_err(|failure| file.volume.note_error(failure))
     }
 

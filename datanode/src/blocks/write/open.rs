@@ -374,10 +374,10 @@ impl OpenFile {
         if is_name_synced {
             return Ok(());
         }
-        let folder = self.volume.layout().place(Place::Writing);
-        let synced = self.volume.disk().sync_dir(&folder);
+        let directory = self.volume.layout().place(Place::Writing);
+        let synced = self.volume.disk().sync_dir(&directory);
         synced
-            .map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
+            .map_err(StoreError::disk(directory, "syncing the directory of open blocks"))
             .inspect_err(|failure| self.volume.note_error(failure))?;
         let mut view = self.view.lock();
         // If the file was renamed in the meantime, its new directory entry is not synced.

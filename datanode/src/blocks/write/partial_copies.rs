@@ -53,14 +53,14 @@ impl PartialCopies {
         if parts.len() > KEPT_MAX.get() { parts.pop_front() } else { None }
     }
 
-    fn take_old(&self, folder: VolumeIndex, now: Uptime) -> Vec<KeptPrefix> {
+    fn take_old(&self, volume: VolumeIndex, now: Uptime) -> Vec<KeptPrefix> {
         let mut parts = self.parts.lock();
         for kept in parts.iter_mut() {
             kept.seen.get_or_insert(now);
         }
         let is_old = |kept: &KeptPrefix| {
             let is_due = kept.seen.is_some_and(|at| now.saturating_sub(at) >= KEPT_FOR);
-            is_due && kept.file.volume.index() == folder
+            is_due && kept.file.volume.index() == volume
         };
         let (old, young) = parts.drain(..).partition(is_old);
         *parts = young;
@@ -109,10 +109,10 @@ impl BlockStore {
     }
 
     /// Deletes all prefixes in one data directory.
-    pub(crate) fn delete_partial_copies(&self, folder: VolumeIndex) {
+    pub(crate) fn delete_partial_copies(&self, volume: VolumeIndex) {
         let parts = self.copy_prefixes().parts.lock();
         let keys: Vec<_> =
-            parts.iter().filter(|it| it.file.volume.index() == folder).map(|it| it.key).collect();
+            parts.iter().filter(|it| it.file.volume.index() == volume).map(|it| it.key).collect();
         drop(parts);
         for key in keys {
             self.delete_partial_copy(key);
@@ -121,8 +121,8 @@ impl BlockStore {
 
     /// Deletes the expired prefixes in one data directory. Performs blocking I/O on that directory only, so that a hung
     /// disk does not stall the maintenance of the others.
-    pub(crate) fn expire_partial_copies(&self, folder: VolumeIndex, now: Uptime) {
-        for kept in self.copy_prefixes().take_old(folder, now) {
+    pub(crate) fn expire_partial_copies(&self, volume: VolumeIndex, now: Uptime) {
+        for kept in self.copy_prefixes().take_old(volume, now) {
             remove_unfinished(&kept.file.volume, &kept.file.path());
         }
     }

@@ -198,9 +198,9 @@ impl PartialReplica {
         if !self.file.was_synced() {
             return Ok(());
         }
-        let folder = self.volume.layout().place(Place::Writing);
-        let synced = self.volume.disk().sync_dir(&folder);
-        synced.map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
+        let directory = self.volume.layout().place(Place::Writing);
+        let synced = self.volume.disk().sync_dir(&directory);
+        synced.map_err(StoreError::disk(directory, "syncing the directory of open blocks"))
     }
 
     /// Checks that no newer generation stamp has fenced this writer, which must not finalize the block in that case.
@@ -217,9 +217,9 @@ impl PartialReplica {
     }
 
     fn sync_parent_dir(&self, file: &Path) -> Result<(), StoreError> {
-        let folder = file.parent().unwrap_or(file);
-        let synced = self.volume.disk().sync_dir(folder);
-        synced.map_err(StoreError::disk(folder, "syncing a directory of replicas"))
+        let directory = file.parent().unwrap_or(file);
+        let synced = self.volume.disk().sync_dir(directory);
+        synced.map_err(StoreError::disk(directory, "syncing a directory of replicas"))
     }
 
     fn enter(&self, length: u64, state: ReplicaState, packed: Option<PackSlot>) {

@@ -74,7 +74,7 @@ impl BlockStore {
         }
         // A power failure must not bring a deleted name back without its bytes.
         volume.disk().sync_dir(&volume.layout().place(Place::Writing))?;
-        volume.disk().sync_dir(&volume.layout().folder(Place::Blocks, key.block))?;
+        volume.disk().sync_dir(&volume.layout().directory(Place::Blocks, key.block))?;
         file.set_len(replica.length)
     }
 }

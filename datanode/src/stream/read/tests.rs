@@ -69,8 +69,8 @@ async fn an_unsynced_replica_is_readable_before_and_during_its_sync() {
     read_verified(&mut connection, key(1), &digest, 0, 5).await.unwrap();
     // Simulate a deferred sync that has renamed the sidecar, but has not updated the inventory yet.
     let name = format!("{:016x}_1_{}", 1, block.len());
-    let folder = node.dir.path().join("blocks/01");
-    let (old, new) = (folder.join(format!("{name}.unsynced")), folder.join(format!("{name}.side")));
+    let dir = node.dir.path().join("blocks/01");
+    let (old, new) = (dir.join(format!("{name}.unsynced")), dir.join(format!("{name}.side")));
     std::fs::rename(old, new).unwrap();
     read_verified(&mut connection, key(1), &digest, 0, 5).await.unwrap();
 }

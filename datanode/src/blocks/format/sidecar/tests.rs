@@ -27,8 +27,8 @@ fn written(length: usize) -> (BlockTree, Vec<u8>) {
 }
 
 fn open(bytes: &[u8], length: u64) -> Result<Sidecar, StoreError> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("side");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("side");
     std::fs::write(&path, bytes).unwrap();
     Sidecar::open(&RealDisk, &path, KEY, length)
 }

@@ -7,7 +7,8 @@ use super::format::{encode_record, encode_segment_header};
 use crate::blocks::format::sidecar::encode_sidecar;
 use crate::testing::cluster::key;
 use crate::testing::{
-    Operation, UnreliableDisk, bytes, files, folder, healthy_disk, open_store, store_block, tree_of,
+    Operation, UnreliableDisk, bytes, files, healthy_disk, open_store, store_block, temp_dir,
+    tree_of,
 };
 
 /// Writes blocks 1 to 4 as version 1 did. Block 1 is synced, block 2 is torn, block 3 is lost, and block 4 is being
@@ -41,7 +42,7 @@ fn assert_upgraded(dir: &Path, blocks: u64) {
 
 #[test]
 fn the_blocks_whose_files_were_not_synced_are_packed() {
-    let dir = folder();
+    let dir = temp_dir();
     write_version_1(dir.path());
     assert_upgraded(dir.path(), 3);
     assert_upgraded(dir.path(), 3);
@@ -49,7 +50,7 @@ fn the_blocks_whose_files_were_not_synced_are_packed() {
 
 #[test]
 fn a_full_disk_keeps_the_log_for_the_next_start() {
-    let (dir, disk) = (folder(), UnreliableDisk::untracked());
+    let (dir, disk) = (temp_dir(), UnreliableDisk::untracked());
     write_version_1(dir.path());
     disk.fail(Operation::Write, ".pack", 28);
     assert!(open_store(disk.handle(), &[dir.path()]).verify(key(2), None).is_err());
@@ -59,7 +60,7 @@ fn a_full_disk_keeps_the_log_for_the_next_start() {
 
 #[test]
 fn the_log_of_a_previous_owner_is_discarded() {
-    let dir = folder();
+    let dir = temp_dir();
     write_version_1(dir.path());
     for place in ["blocks", "trash"] {
         fs::remove_dir_all(dir.path().join(place)).unwrap();

@@ -8,7 +8,7 @@ use super::*;
 use crate::blocks::startup::{open_directories, scan};
 use crate::testing::cluster::key;
 use crate::testing::{
-    Operation, UnreliableDisk, bytes, folder, open_packing_store, reclaim_all, store_block,
+    Operation, UnreliableDisk, bytes, open_packing_store, reclaim_all, store_block, temp_dir,
 };
 
 const EMFILE: i32 = 24;
@@ -16,7 +16,7 @@ const ESTALE: i32 = 116;
 
 /// Block 1 is stored as files, and blocks 2 and 3 in a pack.
 fn fixture() -> (TempDir, UnreliableDisk, Arc<BlockStore>) {
-    let dir = folder();
+    let dir = temp_dir();
     let disk = UnreliableDisk::untracked();
     let store = open_packing_store(disk.handle(), dir.path(), 1 << 20);
     for (block, length) in [(1, 70_000), (2, 100), (3, 100)] {

@@ -9,7 +9,7 @@ use crate::testing::cluster::key;
 use crate::testing::{UnreliableDisk, bytes, healthy_disk, open_store, tree_of};
 
 const GROUP: usize = GROUP_BYTES as usize;
-const FOLDER: VolumeIndex = VolumeIndex(0);
+const VOLUME: VolumeIndex = VolumeIndex(0);
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -110,15 +110,15 @@ fn partial_copies_are_evicted_oldest_first_and_expire() {
     assert_eq!(fixture.writing(), KEPT_MAX.get());
     assert_eq!(fixture.groups_here(1, 2 * GROUP, true), 0, "the oldest");
     let first_look = Duration::from_secs(100);
-    fixture.store.expire_partial_copies(FOLDER, first_look);
+    fixture.store.expire_partial_copies(VOLUME, first_look);
     fixture.store.expire_partial_copies(
-        FOLDER,
+        VOLUME,
         first_look + KEPT_FOR.saturating_sub(Duration::from_nanos(1)),
     );
     assert_eq!(fixture.groups_here(count, 2 * GROUP, true), 1);
     fixture.store.expire_partial_copies(VolumeIndex(1), first_look + KEPT_FOR);
-    assert_ne!(fixture.writing(), 0, "those are in another folder");
-    fixture.store.expire_partial_copies(FOLDER, first_look + KEPT_FOR);
+    assert_ne!(fixture.writing(), 0, "those are in another directory");
+    fixture.store.expire_partial_copies(VOLUME, first_look + KEPT_FOR);
     assert_eq!(fixture.writing(), 0);
     assert_eq!(fixture.groups_here(2, 2 * GROUP, true), 0);
 }
