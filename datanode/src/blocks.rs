@@ -8,6 +8,7 @@
 //! * [`directories`]: tells a new disk from one that failed to mount.
 //! * [`disks`] and [`relocate`]: add and drain data directories while the datanode runs.
 //! * [`startup`]: builds the inventory from the files on disk.
+//! * [`data`]: the bytes of a replica.
 //! * [`format`](mod@format): file names and formats.
 //! * [`write`](mod@write): replicas being written, their publication, and recovery.
 //! * [`read`]: reading and verifying.
@@ -20,6 +21,7 @@
 //! Everything here blocks. Block streams call operations that touch only the page cache inline. Bulk writes, uncached
 //! reads, syncs and verification run on blocking threads.
 
+pub(crate) mod data;
 pub(crate) mod directories;
 pub(crate) mod disks;
 pub(crate) mod format;

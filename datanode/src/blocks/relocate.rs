@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::StoreError;
+use super::data::ReplicaData;
 use super::format::layout::{FileKind, ReplicaName};
 use super::removal::{KINDS, move_files};
 use super::store::{BlockStore, Claim, State};
@@ -84,7 +85,7 @@ impl BlockStore {
             target.note_error(&failure);
             failure
         };
-        let moved = create_replacing(&target, &aside).map_err(failed).and_then(|data| {
+        let moved = ReplicaData::create(&target, &aside).map_err(failed).and_then(|data| {
             let write = |offset, bytes: &[u8]| data.write_all_at(bytes, offset).map_err(failed);
             let sidecar = self.verify_each(key, None, write)?.sidecar();
             data.sync_data().map_err(failed)?;

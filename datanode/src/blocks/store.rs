@@ -11,11 +11,12 @@ use std::sync::Arc;
 
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::id::Generation;
-use doldam_runtime::disk::{DiskFile, OpenMode};
+use doldam_runtime::disk::OpenMode;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::data::ReplicaData;
 use super::disks::Disks;
 use super::format::layout::{FileKind, ReplicaName};
 use super::format::sidecar::Sidecar;
@@ -70,8 +71,8 @@ pub(crate) struct OpenReplica {
     pub(crate) key: ReplicaKey,
     /// The block's length in bytes.
     pub(crate) length: u64,
-    /// The open data file.
-    pub(crate) data: Box<dyn DiskFile>,
+    /// The bytes of the block.
+    pub(crate) data: ReplicaData,
     /// The path of the data file, for error messages.
     pub(crate) data_path: PathBuf,
     /// The data directory that holds the replica.
@@ -243,9 +244,7 @@ impl BlockStore {
         }
         let path = |kind| volume.layout().file(place, &name, kind);
         let data_path = path(FileKind::Data);
-        let data = volume
-            .disk()
-            .open(&data_path, OpenMode::Read)
+        let data = ReplicaData::open(volume, &data_path, OpenMode::Read)
             .map_err(StoreError::disk(&data_path, "opening a block"))?;
         let found = data.len().map_err(StoreError::disk(&data_path, "opening a block"))?;
         // The data file may be longer than the replica, because an append continues in the same file.

@@ -8,12 +8,12 @@ use bytes::{Buf, BytesMut};
 use doldam_hadoop::handshake::Keystream;
 use doldam_hadoop::transfer::Decoded;
 use doldam_runtime::admission::Admitted;
-use doldam_runtime::disk::DiskFile;
 use doldam_runtime::net::{BoxReadHalf, BoxStream, Sender};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
+use crate::blocks::data::ReplicaData;
 use crate::failure::{Code, Failure};
 use crate::node::Node;
 
@@ -145,15 +145,15 @@ impl Output {
     }
 
     /// Returns whether `file` can be sent without copying it.
-    pub(super) fn can_send(&self, file: &dyn DiskFile) -> bool {
-        self.cipher.is_none() && self.writer.can_send(file)
+    pub(super) fn can_send(&self, file: &ReplicaData) -> bool {
+        self.cipher.is_none() && self.writer.can_send(&**file)
     }
 
     /// Sends the queued bytes, and then `range` of `file`. Stops early if the client accepts nothing for `limit`, or
     /// after an error that may be the file's. Returns the part of the range that is not sent.
     pub(super) async fn send_file(
         &mut self,
-        file: &dyn DiskFile,
+        file: &ReplicaData,
         mut range: Range<u64>,
         limit: Duration,
     ) -> Result<Range<u64>, Failure> {
@@ -161,7 +161,7 @@ impl Output {
             [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
         assert!(self.cipher.is_none(), "a file would be sent unencrypted");
         while !range.is_empty() {
-            let sending = self.writer.send_file(&self.bytes, file, range.clone());
+            let sending = self.writer.send_file(&self.bytes, &**file, range.clone());
             let sent = match timeout(limit, sending).await {
                 Ok(Ok(sent)) if sent > 0 => sent,
                 Ok(Err(cause)) if CLOSED.contains(&cause.kind()) => return Err(client_gone(cause)),

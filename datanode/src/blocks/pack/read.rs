@@ -11,8 +11,8 @@ use doldam_runtime::limit::Limit;
 
 use super::append::Record;
 use super::format::{Entry, HEADER_BYTES, PackFile, PackName};
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::sidecar::Sidecar;
-use crate::blocks::read::memory_file::MemoryFile;
 use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::blocks::volume::Volume;
 use crate::blocks::{StoreError, is_damage};
@@ -52,7 +52,7 @@ impl Volume {
         let entry = Entry { key, offset: slot.offset, length: length as u32 };
         let (Record { header, data }, data_path) = self.read_record(slot.pack, entry, access)?;
         let sidecar = Sidecar::of_one_group(key, length, header.file_offset, header.hash);
-        let data = Box::new(MemoryFile(data));
+        let data = ReplicaData::in_memory(data);
         Ok(OpenReplica { key, length, data, data_path, volume: self.index(), sidecar })
     }
 

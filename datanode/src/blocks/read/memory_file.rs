@@ -5,7 +5,6 @@ use std::io;
 use doldam_runtime::disk::DiskFile;
 
 /// The content of a read-only file.
-#[derive(Default)]
 pub(crate) struct MemoryFile(pub(crate) Vec<u8>);
 
 impl DiskFile for MemoryFile {

@@ -11,9 +11,9 @@ use doldam_proto::digest::ChainingValue;
 use doldam_proto::digest::block::stored_nodes;
 use doldam_proto::digest::proof::proof_places;
 use doldam_proto::id::Generation;
-use doldam_runtime::disk::DiskFile;
 
 use crate::blocks::StoreError;
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::blocks::write::open::OpenFile;
@@ -58,10 +58,10 @@ impl Readable {
         }
     }
 
-    /// Returns the data file.
-    pub(crate) fn data(&self) -> &dyn DiskFile {
+    /// Returns the bytes of the block.
+    pub(crate) fn data(&self) -> &ReplicaData {
         match self {
-            Self::Whole(replica) => &*replica.data,
+            Self::Whole(replica) => &replica.data,
             Self::Open(_, file) => file.data(),
         }
     }

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::blocks::StoreError;
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::store::{BlockStore, Claim};
 use crate::blocks::write::partial::{create_replacing, remove_unfinished};
@@ -57,7 +58,7 @@ impl BlockStore {
             volume.note_error(&failure);
             failure
         };
-        let written = create_replacing(volume, &aside).map_err(failed).and_then(|data| {
+        let written = ReplicaData::create(volume, &aside).map_err(failed).and_then(|data| {
             let write = |offset, bytes: &[u8]| data.write_all_at(bytes, offset).map_err(failed);
             let sidecar = self.verify_each(key, None, write)?.sidecar();
             data.sync_data().map_err(failed)?;

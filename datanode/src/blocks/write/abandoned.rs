@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use super::open::OpenFile;
 use super::partial::remove_unfinished;
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::startup::FoundOpen;
 use crate::blocks::store::{BlockStore, Claim, State};
@@ -60,7 +61,7 @@ impl BlockStore {
             self.state().open.mark_unloadable(key.block, path);
             return;
         }
-        match volume.disk().open(&path, OpenMode::Write) {
+        match ReplicaData::open(volume, &path, OpenMode::Write) {
             Ok(data) => {
                 let volume = Arc::clone(volume);
                 let file =

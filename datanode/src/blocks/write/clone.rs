@@ -19,6 +19,7 @@ use super::assembly::Assembled;
 use super::open::{OpenFile, groups_match_hash};
 use super::partial::{PartialReplica, Purpose, link_replacing, remove_unfinished};
 use crate::blocks::StoreError;
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::format::sidecar::sidecar_bytes;
 use crate::blocks::read::readable::Readable;
@@ -106,7 +107,8 @@ impl BlockStore {
         let linked = link_replacing(volume, &replica.data_path, &link);
         // Fall back to a copy if the file system lacks hard links, the file has too many links, or the original was
         // just deleted.
-        let Ok(data) = linked.and_then(|()| volume.disk().open(&link, OpenMode::Read)) else {
+        let Ok(data) = linked.and_then(|()| ReplicaData::open(volume, &link, OpenMode::Read))
+        else {
             remove_unfinished(volume, &link);
             return Ok(None);
         };

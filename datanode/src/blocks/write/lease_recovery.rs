@@ -1,14 +1,12 @@
 //! The datanode's side of lease recovery: reports the local copy of a dead writer's block, and finalizes it on the
 //! namenode's command.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use doldam_proto::convert::datanode::{BlockStart, FinishOrder, RecoverOrder};
 use doldam_proto::digest::group::group_value;
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::limits::GROUP_BYTES;
-use doldam_runtime::disk::DiskFile;
 
 use super::open::{OpenFile, groups_match_hash};
 use super::partial::Purpose;
@@ -236,26 +234,24 @@ impl Copy {
     fn tell(&self, key: ReplicaKey, file_offset: u64) -> Result<RecoveredCopy, StoreError> {
         let length = self.length();
         let groups = self.groups(length)?;
+        let first_group = 0..length.min(GROUP_BYTES);
         let (written_under, received, first) = match self {
             Self::Open(file) => {
                 let written_under = ReplicaKey { generation: file.written_under(), ..key };
-                (written_under, file.received()?, first_group(file.data(), &file.path(), length)?)
+                (
+                    written_under,
+                    file.received()?,
+                    file.data().read_range(&file.path(), first_group)?,
+                )
             }
             Self::Replica(replica) => {
-                (replica.key, length, first_group(&*replica.data, &replica.data_path, length)?)
+                (replica.key, length, replica.data.read_range(&replica.data_path, first_group)?)
             }
         };
         let first_root = if file_offset == 0 { group_value(0, &first).root_value } else { None };
         let is_replica = matches!(self, Self::Replica(_));
         Ok(RecoveredCopy { is_replica, written_under, length, received, groups, first_root })
     }
-}
-
-fn first_group(data: &dyn DiskFile, path: &Path, length: u64) -> Result<Vec<u8>, StoreError> {
-    let mut bytes = vec![0; length.min(GROUP_BYTES) as usize];
-    let read = data.read_exact_at(&mut bytes, 0);
-    read.map_err(StoreError::disk(path, "reading a block"))?;
-    Ok(bytes)
 }
 
 #[cfg(test)]

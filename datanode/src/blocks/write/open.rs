@@ -13,12 +13,12 @@ use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::digest::{BlockTree, ChainingValue, VALUE_BYTES};
 use doldam_proto::id::Generation;
 use doldam_proto::limits::GROUP_BYTES;
-use doldam_runtime::disk::DiskFile;
 use doldam_runtime::planted::{Safeguard, is_off};
 use parking_lot::Mutex;
 
 use super::hashes_file::{self, HashesFile, Record};
 use crate::blocks::StoreError;
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::read::verify::STEP_BYTES;
 use crate::blocks::store::OpenReplica;
@@ -32,7 +32,7 @@ pub(crate) struct OpenFile {
     pub(crate) volume: Arc<Volume>,
     /// The block's offset in its file.
     pub(crate) file_offset: u64,
-    data: Box<dyn DiskFile>,
+    data: ReplicaData,
     /// Whether space may be preallocated after the end of the file.
     is_preallocated: AtomicBool,
     view: Mutex<View>,
@@ -73,7 +73,7 @@ impl OpenFile {
         path: PathBuf,
         file_offset: u64,
         written_under: Generation,
-        data: Box<dyn DiskFile>,
+        data: ReplicaData,
         length: u64,
         groups: Option<Vec<ChainingValue>>,
     ) -> Self {
@@ -171,8 +171,8 @@ impl OpenFile {
     }
 
     /// Returns the underlying file. Only the writer may write to it, and only after [`length`](Self::length).
-    pub(crate) fn data(&self) -> &dyn DiskFile {
-        &*self.data
+    pub(crate) fn data(&self) -> &ReplicaData {
+        &self.data
     }
 
     /// Returns the file's current path.
@@ -290,7 +290,7 @@ impl OpenFile {
         let is_same_end = length == view.length || length.is_multiple_of(GROUP_BYTES);
         drop(view);
         if !is_same_end && let Some(last) = found.last_mut() {
-            *last = partial_value(&*self.data, &path, self.file_offset, length)?;
+            *last = partial_value(&self.data, &path, self.file_offset, length)?;
         }
         Ok(found)
     }
@@ -308,7 +308,7 @@ impl OpenFile {
         };
         // A file found at start-up is compared with its hashes file when it is first read.
         let Some(known) = known else { return Ok(()) };
-        let found = read_groups(&*self.data, self.file_offset, length);
+        let found = read_groups(&self.data, self.file_offset, length);
         let found = found.map_err(StoreError::disk(&path, "reading a block"))?;
         let good = known.iter().zip(&found).take_while(|(known, found)| known == found).count();
         if good < known.len() {
@@ -333,7 +333,7 @@ impl OpenFile {
         length: u64,
         groups: &[ChainingValue],
     ) -> Result<BlockTree, StoreError> {
-        tree_of(key, &*self.data, &self.path(), self.file_offset, length, groups)
+        tree_of(key, &self.data, &self.path(), self.file_offset, length, groups)
     }
 
     /// Syncs the file's contents, but not its directory entry.
@@ -392,7 +392,7 @@ impl OpenFile {
             return Ok(());
         }
         let (path, length) = (self.path(), self.length());
-        let learned = read_groups(&*self.data, self.file_offset, length)
+        let learned = read_groups(&self.data, self.file_offset, length)
             .map_err(StoreError::disk(path, "reading a block"))
             .and_then(|groups| Ok((self.proven_length(&groups, length)?, groups)));
         let mut view = self.view.lock();
@@ -421,7 +421,7 @@ impl OpenFile {
             }
             // The datanode may have stopped after it extended this group, and before it updated the record.
             let is_behind = (proven + 1..stored_end).contains(&end)
-                && partial_value(&*self.data, &path, self.file_offset, end)? == hash;
+                && partial_value(&self.data, &path, self.file_offset, end)? == hash;
             return Ok(if is_behind { end } else { proven });
         }
         Ok(proven)
@@ -433,7 +433,7 @@ fn too_short(path: PathBuf) -> StoreError {
 }
 
 fn read_groups(
-    data: &dyn DiskFile,
+    data: &ReplicaData,
     file_offset: u64,
     length: u64,
 ) -> std::io::Result<Vec<ChainingValue>> {
@@ -451,35 +451,22 @@ fn read_groups(
     Ok(groups)
 }
 
-/// Reads the incomplete last 64 KiB group of a block of `length` bytes.
-fn partial_bytes(
-    data: &dyn DiskFile,
-    path: &std::path::Path,
-    length: u64,
-) -> Result<Vec<u8>, StoreError> {
-    let start = length / GROUP_BYTES * GROUP_BYTES;
-    let mut bytes = vec![0; (length - start) as usize];
-    let read = data.read_exact_at(&mut bytes, start);
-    read.map_err(StoreError::disk(path, "reading a block"))?;
-    Ok(bytes)
-}
-
 /// Returns the hash of the incomplete last 64 KiB group of a block of `length` bytes.
 pub(crate) fn partial_value(
-    data: &dyn DiskFile,
+    data: &ReplicaData,
     path: &std::path::Path,
     file_offset: u64,
     length: u64,
 ) -> Result<ChainingValue, StoreError> {
-    let bytes = partial_bytes(data, path, length)?;
-    Ok(group_chaining_value(file_offset + length / GROUP_BYTES * GROUP_BYTES, &bytes))
+    let start = length / GROUP_BYTES * GROUP_BYTES;
+    Ok(group_chaining_value(file_offset + start, &data.read_range(path, start..length)?))
 }
 
 /// Rebuilds the hash tree of a block of `length` bytes from the hashes of its 64 KiB groups, so that a writer can
 /// append to it.
 pub(crate) fn tree_of(
     key: ReplicaKey,
-    data: &dyn DiskFile,
+    data: &ReplicaData,
     path: &std::path::Path,
     file_offset: u64,
     length: u64,
@@ -491,9 +478,7 @@ pub(crate) fn tree_of(
     let full = if is_whole_file { 0 } else { (length / GROUP_BYTES) as usize };
     let mut tree = BlockTree::from_full_groups(file_offset, groups[..full].to_vec(), None);
     if tree.length() < length {
-        let mut last = vec![0; (length - tree.length()) as usize];
-        let read = data.read_exact_at(&mut last, tree.length());
-        read.map_err(StoreError::disk(path, "reading a block"))?;
+        let last = data.read_range(path, tree.length()..length)?;
         let value = tree.push_group(&last);
         if groups.last() != Some(&value) {
             let what = "checksum mismatch in its last group".to_owned();
@@ -524,7 +509,7 @@ impl OpenReplica {
             && let Some(last) = groups.last_mut()
         {
             let file_offset = self.sidecar.header().file_offset;
-            *last = partial_value(&*self.data, &self.data_path, file_offset, length)?;
+            *last = partial_value(&self.data, &self.data_path, file_offset, length)?;
         }
         Ok(groups)
     }

@@ -26,9 +26,9 @@ use tracing::warn;
 use super::hashes_file::Handle;
 use super::open::OpenFile;
 use crate::blocks::StoreError;
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::pack::format::PACKED_BYTES_MAX;
-use crate::blocks::read::memory_file::MemoryFile;
 use crate::blocks::store::{BlockStore, Claim};
 use crate::blocks::volume::{Reservation, Volume};
 use crate::engine::outbox::ReplicaEvent;
@@ -199,7 +199,7 @@ impl BlockStore {
             Purpose::Copy => (ReplicaName::copy(key), FileKind::Copy),
         };
         let path = volume.layout().file(Place::Writing, &name, kind);
-        let data = Box::<MemoryFile>::default();
+        let data = ReplicaData::in_memory(Vec::new());
         let file =
             OpenFile::new(volume, path, file_offset, key.generation, data, 0, Some(Vec::new()));
         Ok((Arc::new(file), reservation))
@@ -258,7 +258,7 @@ impl PartialReplica {
                 self.volume = Arc::clone(&self.file.volume);
             }
             let (volume, path) = (Arc::clone(&self.volume), self.file.path());
-            let created = create_replacing(&volume, &path);
+            let created = ReplicaData::create(&volume, &path);
             match self.note(created.map_err(StoreError::disk(&path, "creating a block"))) {
                 Ok(data) => {
                     let file = OpenFile::new(

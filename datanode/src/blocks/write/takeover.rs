@@ -20,15 +20,15 @@ use std::time::Duration;
 use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::GROUP_BYTES;
-use doldam_runtime::disk::{DiskFile, OpenMode};
+use doldam_runtime::disk::OpenMode;
 use tokio_util::sync::CancellationToken;
 
 use super::open::{OpenFile, groups_match_hash, tree_of};
 use super::partial::{
-    PartialReplica, Purpose, RESERVATION_STEP_BYTES, create_replacing, link_replacing,
-    remove_unfinished,
+    PartialReplica, Purpose, RESERVATION_STEP_BYTES, link_replacing, remove_unfinished,
 };
 use crate::blocks::StoreError;
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::read::verify::STEP_BYTES;
 use crate::blocks::store::{BlockStore, Claim, State};
@@ -252,7 +252,7 @@ impl BlockStore {
         if file_offset != start.file_offset || !groups_match_hash(&groups, &start.value) {
             return Err(StoreError::OtherBytes { key, length: start.length });
         }
-        let (data, path) = (&*replica.data, &replica.data_path);
+        let (data, path) = (&replica.data, &replica.data_path);
         let tree = tree_of(from, data, path, file_offset, start.length, &groups)?;
         let volume = Arc::clone(self.volume(replica.volume));
         volume.check_working()?;
@@ -265,7 +265,7 @@ impl BlockStore {
         let name = ReplicaName::open(key, file_offset);
         let link = volume.layout().file(Place::Writing, &name, FileKind::Data);
         let opened = link_replacing(&volume, path, &link)
-            .and_then(|()| volume.disk().open(&link, OpenMode::Write));
+            .and_then(|()| ReplicaData::open(&volume, &link, OpenMode::Write));
         let data = match opened {
             // Fall back to a copy if the file system lacks hard links or the file has too many links.
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
@@ -353,8 +353,8 @@ impl BlockStore {
             volume.reserve(needed).ok_or(StoreError::NoSpace { needed, available })?;
         let failed = |cause| StoreError::disk(&aside, "copying a block")(cause);
         self.delete_partial_copy(key);
-        let copied = create_replacing(volume, &aside).map_err(failed).and_then(|data| {
-            from.copy(volume, &*data, &aside, start)?;
+        let copied = ReplicaData::create(volume, &aside).map_err(failed).and_then(|data| {
+            from.copy(volume, &data, &aside, start)?;
             let must_sync = replaced.is_some() || from.path.starts_with(volume.layout().packs());
             let synced = if must_sync { data.sync_data() } else { Ok(()) };
             let named = synced.and_then(|()| volume.disk().rename(&aside, &path));
@@ -385,7 +385,7 @@ impl BlockStore {
 /// The source of a copy: a block's data file, and the expected hash of each of its 64 KiB groups.
 struct Bytes<'a> {
     key: ReplicaKey,
-    data: &'a dyn DiskFile,
+    data: &'a ReplicaData,
     path: &'a Path,
     groups: &'a [ChainingValue],
 }
@@ -396,7 +396,7 @@ impl Bytes<'_> {
     fn copy(
         &self,
         volume: &Volume,
-        to: &dyn DiskFile,
+        to: &ReplicaData,
         to_path: &Path,
         start: Start,
     ) -> Result<(), StoreError> {

@@ -11,6 +11,7 @@ use doldam_proto::id::BlockId;
 use doldam_runtime::disk::OpenMode;
 use tracing::warn;
 
+use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::store::{BlockStore, Claim};
 use crate::engine::open_blocks::Claimed;
@@ -67,7 +68,7 @@ impl BlockStore {
         let volume = self.volume(replica.volume);
         let name = ReplicaName::whole(key, replica.length);
         let path = volume.layout().file(Place::Blocks, &name, FileKind::Data);
-        let file = volume.disk().open(&path, OpenMode::Write)?;
+        let file = ReplicaData::open(volume, &path, OpenMode::Write)?;
         // Another name may be an open block, a newer generation, or a clone of that generation under another block id.
         if file.is_shared()? || file.len()? <= replica.length {
             return Ok(());
