@@ -6,7 +6,7 @@
 //! * [`store`]: the replicas of all data directories, and what may be read, written and deleted.
 //! * [`volume`]: one data directory: its identity, free space and health.
 //! * [`directories`]: tells a new disk from one that failed to mount.
-//! * [`disks`] and [`relocate`]: add and drain data directories while the datanode runs.
+//! * [`disks`]: adds and drains data directories while the datanode runs.
 //! * [`startup`]: builds the inventory from the files on disk.
 //! * [`data`]: the bytes of a replica.
 //! * [`format`](mod@format): file names and formats.
@@ -15,8 +15,7 @@
 //! * [`pack`]: small replicas.
 //! * [`migrate`]: upgrades the layout of a data directory.
 //! * [`sync`]: deferred syncs.
-//! * [`removal`]: quarantine and deletion.
-//! * [`sweep`]: reminds the namenode of the replicas that it may want to delete.
+//! * [`replicas`]: operations on finalized replicas.
 //!
 //! Everything here blocks. Block streams call operations that touch only the page cache inline. Bulk writes, uncached
 //! reads, syncs and verification run on blocking threads.
@@ -28,12 +27,9 @@ pub(crate) mod format;
 pub(crate) mod migrate;
 pub(crate) mod pack;
 pub(crate) mod read;
-pub(crate) mod reinstate;
-pub(crate) mod relocate;
-pub(crate) mod removal;
+pub(crate) mod replicas;
 pub(crate) mod startup;
 pub(crate) mod store;
-pub(crate) mod sweep;
 pub(crate) mod sync;
 pub(crate) mod volume;
 pub(crate) mod write;

@@ -21,7 +21,7 @@ use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::DirectoryIdentity;
 use super::migrate::old_log;
 use super::pack::load::Loader;
-use super::removal::{empty_trash, move_files};
+use super::replicas::removal::{empty_trash, move_files};
 use super::volume::{DirectoryError, Volume};
 use super::write::hashes_file::HashesFile;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};

@@ -1,7 +1,6 @@
 //! One data directory (a volume): its identity, free space and health.
 
 mod denial;
-pub(crate) mod failure;
 mod file_system;
 pub(crate) mod pacing;
 pub(crate) mod service;

@@ -13,4 +13,3 @@ pub(crate) mod partial_copies;
 pub(crate) mod publish;
 pub(crate) mod publish_queue;
 pub(crate) mod takeover;
-mod trim;

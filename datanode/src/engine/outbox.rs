@@ -18,7 +18,7 @@ use super::replica::ReplicaKey;
 /// An event counts as received once the heartbeat stream has stayed up for this long after sending it.
 const KEPT_AFTER_SENDING: Duration = Duration::from_secs(10);
 /// Maximum number of replicas with a pending event. Beyond it the oldest events are discarded, and the namenode detects
-/// those changes by comparing block report fingerprints, or from the next [sweep](crate::blocks::sweep).
+/// those changes by comparing block report fingerprints, or from the next [sweep](crate::blocks::replicas::sweep).
 const EVENTS_MAX: Limit = Limit::new("datanode.outbox", 100_000);
 
 /// A change to a replica, reported in an incremental block report.

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use super::message::{compose, shortened, status_of};
 use super::{End, Registration};
-use crate::blocks::sweep::{Sweep, is_due};
+use crate::blocks::replicas::sweep::{Sweep, is_due};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
 use crate::engine::replica::ReplicaKey;

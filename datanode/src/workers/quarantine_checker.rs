@@ -1,4 +1,4 @@
-//! Runs the [recheck](crate::blocks::reinstate) of quarantined replicas: soon after they are quarantined, and then
+//! Runs the [recheck](crate::blocks::replicas::quarantine) of quarantined replicas: soon after they are quarantined, and then
 //! hourly. It also tries inaccessible replicas again.
 
 use std::convert::Infallible;

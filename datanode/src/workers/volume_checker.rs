@@ -5,7 +5,7 @@
 //! bounded time. Each directory has one check at a time on a blocking thread. A check that never returns costs that
 //! thread, and the directory is marked as failed after a timeout.
 //!
-//! The replicas of a failed directory are [withdrawn](crate::blocks::volume::failure) from block reports. Those that no
+//! The replicas of a failed directory are [withdrawn](crate::blocks::replicas::withdrawal) from block reports. Those that no
 //! other node seems to hold are later verified and reported again.
 
 use std::convert::Infallible;

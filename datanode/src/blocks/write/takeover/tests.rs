@@ -34,7 +34,7 @@ fn verified_bytes_are_kept_and_reported_when_the_writer_disconnects() {
     assert!(store.open_to_read(key(1), content.len() as u64 + 1).is_err());
     assert!(read(&store, key(1), GROUP + 4) == content[..GROUP + 4]);
     assert_eq!(store.used_bytes(VolumeIndex(0)), content.len() as u64);
-    assert_eq!(store.sweep(crate::blocks::sweep::Sweep::START, 100), None);
+    assert_eq!(store.sweep(crate::blocks::replicas::sweep::Sweep::START, 100), None);
     assert_eq!(events(&store), [(key(1), left)]);
     assert!(matches!(store.begin_write(key(1), 0, MIB), Err(StoreError::Left { .. })));
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::store::BlockStore;
+use crate::blocks::store::BlockStore;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 

@@ -2,14 +2,14 @@
 //!
 //! A corrupt replica is moved to `quarantine/` and kept, because it may be the last copy of its data. It is deleted on
 //! the namenode's command, or once a good replica has replaced it. If it passes a later verification, it [returns to
-//! service](super::reinstate).
+//! service](super::quarantine).
 //!
 //! A replica is deleted by moving its files to `trash/` and then unlinking them. A crash in between therefore leaves no
 //! partial replica behind, and the next start-up finishes the deletion. Deletions are not synced: if a machine crash
 //! brings a deleted replica back, the namenode detects it by comparing fingerprints (hashes of the replica set) and
 //! deletes it again.
 //!
-//! A packed replica stays in its [pack](super::pack), where it is marked as quarantined or deleted.
+//! A packed replica stays in its [pack](crate::blocks::pack), where it is marked as quarantined or deleted.
 
 use std::io;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use doldam_runtime::planted::{Bug, is_planted};
 use tracing::warn;
 
-use super::format::layout::{FileKind, ReplicaName};
-use super::pack::format::Mark;
-use super::store::{BlockStore, Claim, unresponsive_error};
-use super::volume::Volume;
-use super::{StoreError, is_full};
+use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::pack::format::Mark;
+use crate::blocks::store::{BlockStore, Claim, unresponsive_error};
+use crate::blocks::volume::Volume;
+use crate::blocks::{StoreError, is_full};
 use crate::engine::open_blocks::Claimed;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
@@ -304,7 +304,7 @@ impl BlockStore {
 
 /// Moves a replica's files from `from` to `to`. Missing files are skipped: they were moved earlier, or their absence is
 /// the corruption.
-pub(super) fn move_files(
+pub(in crate::blocks) fn move_files(
     volume: &Volume,
     name: &ReplicaName,
     from: Place,
@@ -344,7 +344,7 @@ fn unlink_in_place(volume: &Volume, name: &ReplicaName, place: Place) {
 }
 
 /// Unlinks a replica's files in `trash/`.
-pub(super) fn empty_trash(volume: &Volume, name: &ReplicaName) {
+pub(in crate::blocks) fn empty_trash(volume: &Volume, name: &ReplicaName) {
     for kind in KINDS {
         let path = volume.layout().file(Place::Trash, name, kind);
         let limit = || volume.pacer.step_bytes().unwrap_or(LARGE_BYTES);

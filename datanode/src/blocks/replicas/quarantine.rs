@@ -12,12 +12,12 @@ use std::sync::Arc;
 use doldam_proto::digest::ChainingValue;
 use tracing::{info, warn};
 
-use super::StoreError;
-use super::format::layout::ReplicaName;
-use super::pack::format::Mark;
-use super::read::verify::Verification;
 use super::removal::move_files;
-use super::store::{BlockStore, Claim, unresponsive_error};
+use crate::blocks::StoreError;
+use crate::blocks::format::layout::ReplicaName;
+use crate::blocks::pack::format::Mark;
+use crate::blocks::read::verify::Verification;
+use crate::blocks::store::{BlockStore, Claim, unresponsive_error};
 use crate::engine::open_blocks::Claimed;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::receive::ExpectedReplica;

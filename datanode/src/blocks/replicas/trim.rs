@@ -1,6 +1,6 @@
 //! Frees the bytes that a discarded append has left in a replica's data file.
 //!
-//! An append writes after the replica's end, through a hard link ([`takeover`](super::takeover)). Deleting that link
+//! An append writes after the replica's end, through a hard link ([`takeover`](crate::blocks::write::takeover)). Deleting that link
 //! frees nothing, so the file is truncated once the replica's name is its only one. That happens after each deletion,
 //! and at start-up for a deletion that a crash interrupted.
 

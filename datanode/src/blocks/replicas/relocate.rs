@@ -8,13 +8,13 @@
 use std::io;
 use std::sync::Arc;
 
-use super::StoreError;
-use super::data::ReplicaData;
-use super::format::layout::{FileKind, ReplicaName};
 use super::removal::{KINDS, move_files};
-use super::store::{BlockStore, Claim, State};
-use super::volume::Volume;
-use super::write::partial::{create_replacing, remove_unfinished};
+use crate::blocks::StoreError;
+use crate::blocks::data::ReplicaData;
+use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::store::{BlockStore, Claim, State};
+use crate::blocks::volume::Volume;
+use crate::blocks::write::partial::{create_replacing, remove_unfinished};
 use crate::engine::open_blocks::Claimed;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
