@@ -3,19 +3,29 @@
 //! A replica is two files that never change after they are published: the block's bytes, and a sidecar with their hash
 //! tree. A small replica is instead a record in a pack. `docs/development/formats.md` specifies all of them.
 //!
-//! * [`store`]: the replicas of all data directories, and what may be read, written and deleted.
-//! * [`volume`]: one data directory: its identity, free space and health.
-//! * [`directories`]: tells a new disk from one that failed to mount.
-//! * [`disks`]: adds and drains data directories while the datanode runs.
-//! * [`startup`]: builds the inventory from the files on disk.
-//! * [`data`]: the bytes of a replica.
-//! * [`format`](mod@format): file names and formats.
-//! * [`write`](mod@write): replicas being written, their publication, and recovery.
-//! * [`read`]: reading and verifying.
-//! * [`pack`]: small replicas.
-//! * [`migrate`]: upgrades the layout of a data directory.
+//! Each data directory has these parts:
+//!
+//! * [`volume`]: its identity, free space and health.
+//! * [`files`]: the replicas that are stored as files.
+//! * [`pack`]: the small replicas.
+//! * [`storage`]: joins the three, and chooses between files and packs.
+//!
+//! These span all data directories. Each uses only those before it:
+//!
+//! * [`disks`]: the list of data directories. It chooses one for a new replica, and adds and drains them.
+//! * [`map`]: the replicas and open blocks in memory, and the claims on them.
+//! * [`replicas`]: reads, verifies, quarantines, moves and deletes replicas.
 //! * [`sync`]: deferred syncs.
-//! * [`replicas`]: operations on finalized replicas.
+//! * [`store`]: connects the parts, and [writes](mod@write), publishes and recovers blocks.
+//!
+//! They share the following:
+//!
+//! * [`data`]: the bytes of a replica.
+//! * [`read`]: open replicas and their verification.
+//! * [`format`](mod@format): file names and formats.
+//! * [`startup`]: builds the inventory from the files on disk.
+//! * [`directories`]: tells a new disk from one that failed to mount.
+//! * [`migrate`]: upgrades the layout of a data directory.
 //!
 //! Everything here blocks. Block streams call operations that touch only the page cache inline. Bulk writes, uncached
 //! reads, syncs and verification run on blocking threads.
@@ -23,12 +33,15 @@
 pub(crate) mod data;
 pub(crate) mod directories;
 pub(crate) mod disks;
+pub(crate) mod files;
 pub(crate) mod format;
+pub(crate) mod map;
 pub(crate) mod migrate;
 pub(crate) mod pack;
 pub(crate) mod read;
 pub(crate) mod replicas;
 pub(crate) mod startup;
+pub(crate) mod storage;
 pub(crate) mod store;
 pub(crate) mod sync;
 pub(crate) mod volume;

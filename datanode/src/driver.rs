@@ -128,7 +128,7 @@ impl Driver {
                             stop.cancel();
                         }
                     }
-                    Action::Answer(answer) => self.node.store.pending_reports().answer(answer),
+                    Action::Answer(answer) => self.node.store.reports.answer(answer),
                 }
             }
             let due = self.book.next_deadline().map(|due| due.saturating_sub(now));
@@ -192,7 +192,7 @@ impl Driver {
                 warn!(order = id, kind = "derive", why, "datanode command failed");
             }
             node.metrics.order("derive", result.is_ok());
-            node.store.pending_reports().answer(Answer { epoch, order: id, result });
+            node.store.reports.answer(Answer { epoch, order: id, result });
         });
     }
 
@@ -233,7 +233,7 @@ impl Driver {
                 let key = ReplicaKey { block, generation };
                 if only_bad {
                     self.in_blocking_thread("drop", end, move || {
-                        let dropped = node.store.drop_bad_replica(key);
+                        let dropped = node.store.replicas.drop_bad_replica(key);
                         dropped.map(|_was_here| ()).map_err(|cause| with_causes(&cause))
                     });
                 } else {
@@ -327,12 +327,14 @@ async fn within(
 fn verify_replica(node: &Node, order: VerifyOrder) -> Result<(), String> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
     let expected = ExpectedReplica { length: order.length, value: order.chaining_value };
-    let verified = match node.store.verify(key, Some(expected)) {
-        Err(StoreError::Quarantined { .. }) => node.store.reinstate(key, expected),
+    let verified = match node.store.replicas.verify(key, Some(expected)) {
+        Err(StoreError::Quarantined { .. }) => node.store.replicas.reinstate(key, expected),
         verified => verified,
     };
     // This fails if the replica is still in quarantine.
-    verified.and_then(|()| node.store.settle(key)).map_err(|cause| with_causes(&cause))
+    verified
+        .and_then(|()| node.store.deferred_syncs.settle(key))
+        .map_err(|cause| with_causes(&cause))
 }
 
 fn report_buckets(node: &Node) -> Result<(), String> {
@@ -340,12 +342,12 @@ fn report_buckets(node: &Node) -> Result<(), String> {
         bucket,
         hash: sum.to_bytes().to_vec().into(),
     };
-    let buckets = node.store.state().inventory.buckets().map(hash).collect();
-    node.store.pending_reports().report(vec![Report::Buckets(buckets)])
+    let buckets = node.store.map.lock().inventory.buckets().map(hash).collect();
+    node.store.reports.report(vec![Report::Buckets(buckets)])
 }
 
 fn list_buckets(node: &Node, buckets: &[u32]) -> Result<(), String> {
-    let listed = node.store.state().inventory.list_buckets(buckets);
+    let listed = node.store.map.lock().inventory.list_buckets(buckets);
     let mut parts = Vec::new();
     let (mut part, mut entries) = (Vec::new(), 0);
     for (bucket, replicas) in listed {
@@ -358,7 +360,7 @@ fn list_buckets(node: &Node, buckets: &[u32]) -> Result<(), String> {
         part.push(wire::BucketListing { bucket, replicas });
     }
     parts.push(Report::Listings(part));
-    node.store.pending_reports().report(parts)
+    node.store.reports.report(parts)
 }
 
 fn listed_entry(replica: ReplicaId) -> wire::ReplicaEntry {

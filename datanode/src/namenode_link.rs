@@ -193,7 +193,7 @@ fn mark_disconnected(node: &Node) {
     node.membership.set_connected(false);
     node.membership.set_leader(None);
     node.metrics.registered(false);
-    node.store.pending_reports().stream_lost();
+    node.store.reports.stream_lost();
 }
 
 /// The loop that registers with the chosen namenode, and registers again whenever the session ends.
@@ -330,7 +330,7 @@ impl Link<'_> {
             name: node.config.name.clone().unwrap_or_default(),
             host: node.config.host.clone().unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            last_block: node.store.last_block().map_or(0, |block| block.0),
+            last_block: node.store.map.last_block().map_or(0, |block| block.0),
             incarnation: self.incarnation,
             external_address: node.config.advertise_external.clone().unwrap_or_default(),
             retired_groups,
@@ -435,7 +435,7 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
     let adopt = move || {
         // A data directory with a disk error is marked as failed, as at any other time. The datanode continues on the
         // others.
-        for volume in store.volumes().iter().filter(|volume| !volume.has_failed()) {
+        for volume in store.disks.volumes().iter().filter(|volume| !volume.has_failed()) {
             match volume.adopt(&identity) {
                 Err(cause) if cause.is_broken_disk() => volume.give_up(&cause),
                 adopted => adopted?,

@@ -21,11 +21,10 @@ use self::pages::{Started, pages};
 use crate::blocks::directories::Unlisted;
 use crate::blocks::format::layout::Layout;
 use crate::blocks::format::version_file::DirectoryIdentity;
-use crate::blocks::startup::{
-    Duplicate, Scan, open_layouts, remove_duplicate, require_one, resolve_duplicate, scan,
-};
+use crate::blocks::startup::{Duplicate, Scan, open_layouts, require_one, resolve_duplicate, scan};
+use crate::blocks::storage::Storage;
 use crate::blocks::store::BlockStore;
-use crate::blocks::volume::{DirectoryError, Volume};
+use crate::blocks::volume::DirectoryError;
 use crate::buffers::BufferPool;
 use crate::config::{BadSetting, DatanodeConfig};
 use crate::degraded_reads::DegradedReads;
@@ -33,7 +32,6 @@ use crate::descriptor_limits::DescriptorLimits;
 use crate::driver::Driver;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
-use crate::incremental_block_report::PendingReports;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
@@ -209,7 +207,7 @@ async fn start(
     // If the start fails, dropping the guard frees the ports.
     let http_guard = endpoints.serve(listeners, None).drop_guard();
     let (store, identity) = open_store(&config, &seams).await?;
-    let working = store.volumes().into_iter().filter(|volume| !volume.has_failed());
+    let working = store.disks.volumes().into_iter().filter(|volume| !volume.has_failed());
     let dirs: Vec<PathBuf> = working.map(|volume| volume.layout().root().to_owned()).collect();
     let security = Security::open(&config, &seams, &dirs).map_err(DatanodeError::Identity)?;
     let membership = Membership::new(identity.node, address);
@@ -217,7 +215,7 @@ async fn start(
         membership.join(cluster, &seams.net, &security.secure_net, config.forwarding_deadlines());
     }
     let limits = DescriptorLimits::new(&config, Budget::of_server());
-    store.limit_handle_cache(limits.cached_replicas);
+    store.map.limit_handle_cache(limits.cached_replicas);
     if limits.connections < config.connections_max {
         let open_files_max = descriptors::limit();
         info!(
@@ -333,18 +331,19 @@ async fn open_store(
     })
     .await?;
     let (volumes, identity) = opened.map_err(failed)?;
-    for volume in &volumes {
-        volume.packs().configure(config.small_log_bytes.0, seams.random.next_u64());
+    let storages: Vec<_> = volumes.iter().map(Storage::of).collect();
+    for storage in &storages {
+        storage.packs.configure(config.small_log_bytes.0, seams.random.next_u64());
     }
 
     let started = seams.clock.now();
     // Scan all data directories concurrently, because they are normally on different disks.
-    let scan_one = |volume: &Arc<Volume>| {
-        let volume = Arc::clone(volume);
-        let usable = !volume.has_failed();
-        run_blocking(move || if usable { scan(&volume) } else { Ok(Scan::default()) })
+    let scan_one = |storage: &Arc<Storage>| {
+        let storage = Arc::clone(storage);
+        let usable = !storage.volume.has_failed();
+        run_blocking(move || if usable { scan(&storage) } else { Ok(Scan::default()) })
     };
-    let scans: Vec<_> = volumes.iter().map(scan_one).collect();
+    let scans: Vec<_> = storages.iter().map(scan_one).collect();
     let mut found = Vec::new();
     for (volume, scan) in volumes.iter().zip(scans) {
         let scanned = scan
@@ -360,10 +359,10 @@ async fn open_store(
         }
     }
     require_one(&volumes).map_err(failed)?;
-    let store = in_thread(move || build_store(volumes, found)).await?;
+    let store = in_thread(move || build_store(storages, found)).await?;
     store.disks.note_removed(removed);
     let took = seams.clock.now().saturating_sub(started);
-    let replicas = store.state().inventory.len();
+    let replicas = store.map.lock().inventory.len();
     info!(node = %identity.node, replicas, ?took, "scanned the data directories");
     Ok((store, identity))
 }
@@ -376,15 +375,15 @@ async fn in_thread<T: Send + 'static>(
 }
 
 /// Builds the block store from the startup scans of all data directories.
-pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockStore> {
+pub(crate) fn build_store(storages: Vec<Arc<Storage>>, found: Vec<Scan>) -> Arc<BlockStore> {
     let mut inventory = Inventory::new();
     let mut duplicates = Vec::new();
     let mut damage = Vec::new();
     let mut open = Vec::new();
     let mut unsynced = BTreeSet::new();
     let mut oversized = Vec::new();
-    for (scan, volume) in found.into_iter().zip(&volumes) {
-        open.extend(scan.open.into_iter().map(|found| (Arc::clone(volume), found)));
+    for (scan, storage) in found.into_iter().zip(&storages) {
+        open.extend(scan.open.into_iter().map(|found| (Arc::clone(&storage.volume), found)));
         for (key, replica) in scan.replicas {
             if inventory.get(key).is_some() {
                 duplicates.push((key, replica));
@@ -392,7 +391,7 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
             }
             if replica.state == ReplicaState::Unsynced {
                 if is_planted(Bug::DeleteOnHint) {
-                    remove_duplicate(&volumes[usize::from(replica.volume.0)], key, &replica);
+                    storages[usize::from(replica.volume.0)].delete_duplicate(key, replica);
                     continue;
                 }
                 unsynced.insert(key);
@@ -405,7 +404,7 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
             info!(blocks = scan.removed, "removed unfinished blocks left by a crash");
         }
     }
-    let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(PendingReports::default())));
+    let store = Arc::new(BlockStore::new(storages, inventory));
     let left: Vec<ReplicaKey> = open.iter().map(|(_, found)| found.key).collect();
     for (volume, found) in open {
         store.register_open_block(&volume, found);
@@ -415,29 +414,31 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
         unsynced.insert(key); // The copy that was kept may be unsynced.
     }
     for key in left {
-        store.remove_superseded_open(key);
+        store.replicas.remove_superseded_open(key);
     }
     for key in oversized {
-        store.trim(key.block);
+        store.replicas.trim(key.block);
     }
-    store.queue_found_unsynced(unsynced);
+    store.deferred_syncs.queue_found_unsynced(unsynced);
     for (key, what) in damage {
-        store.report_bad(key, &what);
+        store.replicas.report_bad(key, &what);
     }
     store
 }
 
 fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replica) {
-    let directory = |replica: &Replica| store.volume(replica.volume).layout().root().to_owned();
-    let held = |store: &BlockStore| store.state().inventory.get(key);
+    let directory =
+        |replica: &Replica| store.disks.volume(replica.volume).layout().root().to_owned();
+    let held = |store: &BlockStore| store.map.lock().inventory.get(key);
     let Some(mut first) = held(store) else { return };
     // Prefer the synced copy. An unsynced copy can pass verification and still be lost in a power failure, so the
     // synced one must not be deleted in its favour.
     if (first.state, second.state) == (ReplicaState::Unsynced, ReplicaState::Final) {
         std::mem::swap(&mut first, &mut second);
-        store.state().inventory.insert(key, first);
+        store.map.lock().inventory.insert(key, first);
     }
-    let mut judged = resolve_duplicate(&first, &second, || store.verify(key, None).is_ok());
+    let mut judged =
+        resolve_duplicate(&first, &second, || store.replicas.verify(key, None).is_ok());
     // If the first copy failed verification, it is now in quarantine, and the second may replace it.
     let first = held(store).unwrap_or(first);
     if judged == Duplicate::LeaveSecond && !first.is_good() {
@@ -447,13 +448,13 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
     let (kept, other) = (kept.display(), other.display());
     warn!(%key, first = %kept, second = %other, ?judged, "replica found in two data directories");
     match judged {
-        Duplicate::RemoveSecond => remove_duplicate(store.volume(second.volume), key, &second),
+        Duplicate::RemoveSecond => store.disks.storage(second.volume).delete_duplicate(key, second),
         Duplicate::RemoveFirst => {
-            remove_duplicate(store.volume(first.volume), key, &first);
-            store.state().inventory.insert(key, second);
+            store.disks.storage(first.volume).delete_duplicate(key, first);
+            store.map.lock().inventory.insert(key, second);
         }
         Duplicate::LeaveSecond if !second.is_good() => {
-            store.state().other_bad.entry(key).or_default().push(second);
+            store.map.lock().other_bad.entry(key).or_default().push(second);
         }
         Duplicate::LeaveSecond => {}
     }

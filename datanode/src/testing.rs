@@ -20,11 +20,12 @@ use tempfile::TempDir;
 
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::Layout;
+use crate::blocks::pack::Packs;
 use crate::blocks::startup::{open_layouts, scan};
+use crate::blocks::storage::Storage;
 use crate::blocks::store::BlockStore;
 use crate::engine::inventory::Inventory;
-use crate::engine::replica::ReplicaKey;
-use crate::incremental_block_report::PendingReports;
+use crate::engine::replica::{ReplicaKey, VolumeIndex};
 
 /// Returns deterministic test data that differs between checksum groups.
 pub(crate) fn bytes(length: usize) -> Vec<u8> {
@@ -73,11 +74,16 @@ pub(crate) fn open_reserving_store(
     store_over(disk, [Layout::new(dir.to_owned())], 0, reserve_bytes)
 }
 
+/// Returns the packs of the first data directory.
+pub(crate) fn packs_of(store: &BlockStore) -> &Packs {
+    &store.disks.storage(VolumeIndex(0)).packs
+}
+
 /// Compacts and deletes packs until none is due or the disk is full.
 pub(crate) fn reclaim_all(store: &BlockStore) {
-    for volume in store.volumes() {
+    for volume in store.disks.volumes() {
         volume.space();
-        store.reclaim_all(volume);
+        store.replicas.reclaim_all(store.disks.storage(volume.index()));
     }
 }
 
@@ -90,15 +96,16 @@ fn store_over(
     let (volumes, _) =
         open_layouts(&Seams { disk, ..Seams::system() }, layouts, reserve_bytes, true).unwrap();
     let (mut inventory, mut open) = (Inventory::new(), Vec::new());
-    for volume in &volumes {
-        volume.packs().configure(pack_bytes, 7);
-        let found = scan(volume).unwrap();
+    let storages: Vec<_> = volumes.iter().map(Storage::of).collect();
+    for storage in &storages {
+        storage.packs.configure(pack_bytes, 7);
+        let found = scan(storage).unwrap();
         for (key, replica) in found.replicas {
             inventory.insert(key, replica);
         }
-        open.extend(found.open.into_iter().map(|found| (Arc::clone(volume), found)));
+        open.extend(found.open.into_iter().map(|found| (Arc::clone(&storage.volume), found)));
     }
-    let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(PendingReports::default())));
+    let store = Arc::new(BlockStore::new(storages, inventory));
     for (volume, found) in open {
         store.register_open_block(&volume, found);
     }

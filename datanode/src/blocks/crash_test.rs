@@ -24,6 +24,7 @@ use super::startup::{Refused, open_directories, open_layouts, scan};
 use super::store::BlockStore;
 use super::write::clone::CloneRequest;
 use super::write::takeover::Start;
+use crate::blocks::storage::Storage;
 use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::scrub_plan::ScrubPosition;
@@ -130,7 +131,7 @@ const DROP: Scenario = Scenario {
     run: |store, promises| {
         promises.take_back(HELD);
         // A deletion that reports failure must leave the replica intact, unless the failure was a crash.
-        if let Err(failure) = store.drop_replica(key(HELD))
+        if let Err(failure) = store.replicas.drop_replica(key(HELD))
             && !has_crashed(store)
         {
             assert!(!failure.is_full(), "a full disk can be emptied");
@@ -142,7 +143,7 @@ const DROP: Scenario = Scenario {
 const BAD_DROP: Scenario = Scenario {
     run: |store, promises| {
         promises.take_back(BAD);
-        _ = store.drop_bad_replica(key(BAD));
+        _ = store.replicas.drop_bad_replica(key(BAD));
     },
 };
 
@@ -150,14 +151,14 @@ const QUARANTINE: Scenario = Scenario {
     run: |store, promises| {
         promises.take_back(HELD);
         promises.kept.insert(HELD);
-        store.quarantine(key(HELD), "a test");
+        store.replicas.quarantine(key(HELD), "a test");
     },
 };
 
 const LATE_SYNC: Scenario = Scenario {
     run: |store, promises| {
-        store.sync_all_deferred();
-        let held = store.state().inventory.get(key(UNSYNCED));
+        store.deferred_syncs.sync_all_deferred();
+        let held = store.map.lock().inventory.get(key(UNSYNCED));
         if held.is_some_and(|held| held.state == ReplicaState::Final) {
             promises.durable.insert(UNSYNCED);
         }
@@ -180,7 +181,7 @@ const PACKED_WRITE: Scenario = Scenario {
 const PACKED_DROP: Scenario = Scenario {
     run: |store, promises| {
         promises.take_back(PACKED);
-        if store.drop_replica(key(PACKED)).is_err() && !has_crashed(store) {
+        if store.replicas.drop_replica(key(PACKED)).is_err() && !has_crashed(store) {
             promises.durable.insert(PACKED);
         }
     },
@@ -190,7 +191,7 @@ const PACKED_QUARANTINE: Scenario = Scenario {
     run: |store, promises| {
         promises.take_back(PACKED);
         promises.kept.insert(PACKED);
-        store.quarantine(key(PACKED), "a test");
+        store.replicas.quarantine(key(PACKED), "a test");
         if write(store, PACKED, true).is_ok() {
             promises.durable.insert(PACKED);
         }
@@ -208,7 +209,7 @@ const PACKED_APPEND: Scenario = Scenario {
 /// A replica whose disk returns a read error is quarantined, even if the error does not recur.
 fn allow_quarantine(store: &BlockStore, promises: &mut Guarantees, blocks: &[u64]) {
     for block in blocks {
-        if matches!(store.find(key(*block)), Err(StoreError::Quarantined { .. })) {
+        if matches!(store.map.find(key(*block)), Err(StoreError::Quarantined { .. })) {
             promises.take_back(*block);
             promises.kept.insert(*block);
         }
@@ -219,7 +220,7 @@ fn append_to(store: &Arc<BlockStore>, block: u64) {
     let (there, newer) = (content(block), ReplicaKey::new(block, 2));
     let (value, length) = (tree_of(0, &there).1.chaining_value, there.len() as u64);
     let start = Start { file_offset: 0, length, value, length_max: 1 << 20 };
-    let Ok(take) = store.begin_take_over(newer) else { return };
+    let Ok(take) = store.map.begin_take_over(newer) else { return };
     let Ok((mut partial, _)) = store.take_over(take, start) else { return };
     let whole = [there, b"appended".to_vec()].concat();
     if partial.write(length, b"appended").is_ok() {
@@ -233,7 +234,7 @@ const PACKED_AGAIN: Scenario = Scenario {
         let blocks = NEW_SMALL..NEW_SMALL + 3;
         promises.durable.extend(blocks.filter(|block| write(store, *block, true).is_ok()));
         promises.take_back(NEW_SMALL);
-        _ = store.drop_replica(key(NEW_SMALL));
+        _ = store.replicas.drop_replica(key(NEW_SMALL));
         reclaim_all(store);
         allow_quarantine(store, promises, &[PACKED, NEW_SMALL + 1, NEW_SMALL + 2]);
     },
@@ -251,7 +252,7 @@ const TWINS: Scenario = Scenario {
             }
         }
         if promises.durable.remove(&FULL)
-            && store.drop_replica(key(FULL)).is_err()
+            && store.replicas.drop_replica(key(FULL)).is_err()
             && !has_crashed(store)
         {
             promises.durable.insert(FULL);
@@ -277,7 +278,7 @@ const SCRUB_SAVE: Scenario = Scenario {
     run: |store, promises| {
         for passes in 1..=2 {
             let position = ScrubPosition { passes, ..Default::default() };
-            if save_position(store.volumes()[0], &position).is_ok() {
+            if save_position(store.disks.volumes()[0], &position).is_ok() {
                 promises.scrub_passes = passes;
             }
         }
@@ -286,7 +287,7 @@ const SCRUB_SAVE: Scenario = Scenario {
 
 /// Returns whether the simulated crash has happened, after which every disk operation fails.
 fn has_crashed(store: &BlockStore) -> bool {
-    let other = store.volumes()[store.volumes().len() - 1].as_ref();
+    let other = store.disks.volumes()[store.disks.volumes().len() - 1].as_ref();
     other.disk().list(other.layout().root()).is_err_and(|cause| cause.raw_os_error().is_none())
 }
 
@@ -333,10 +334,12 @@ fn layouts(root: &Path) -> Vec<Layout> {
 fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
     let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts(root), 0, true)?;
     let mut found = Vec::new();
-    for volume in &volumes {
-        volume.packs().configure(PACK_BYTES, 7);
+    let storages: Vec<_> = volumes.iter().map(Storage::of).collect();
+    for storage in &storages {
+        let volume = &storage.volume;
+        storage.packs.configure(PACK_BYTES, 7);
         if !volume.has_failed() {
-            match scan(volume) {
+            match scan(storage) {
                 Ok(scan) => found.push(scan),
                 Err(cause) => {
                     volume
@@ -345,7 +348,7 @@ fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
             }
         }
     }
-    Ok(build_store(volumes, found))
+    Ok(build_store(storages, found))
 }
 
 fn restart(root: &Path) -> Arc<BlockStore> {
@@ -362,9 +365,9 @@ fn world(directories: usize) -> World {
     write(&store, HELD, true).unwrap();
     write(&store, UNSYNCED, false).unwrap();
     write(&store, BAD, true).unwrap();
-    store.quarantine(key(BAD), "a test");
+    store.replicas.quarantine(key(BAD), "a test");
     write(&store, PACKED, true).unwrap();
-    assert!(store.find(key(PACKED)).unwrap().packed.is_some());
+    assert!(store.map.find(key(PACKED)).unwrap().packed.is_some());
     disk.strike_below(&dirs(root.path())[0]);
     let promises = Guarantees {
         durable: [HELD, PACKED].into(),
@@ -388,14 +391,14 @@ fn assert_whole(store: &Arc<BlockStore>, block: u64, when: &str) {
     let content = content(block);
     let value = tree_of(0, &content).1.chaining_value;
     let expected = ExpectedReplica { length: content.len() as u64, value };
-    if let Err(failure) = store.verify(key(block), Some(expected)) {
+    if let Err(failure) = store.replicas.verify(key(block), Some(expected)) {
         panic!("{when}: {failure}");
     }
 }
 
 fn replicas(store: &BlockStore) -> BTreeMap<ReplicaKey, Replica> {
     let (mut found, mut after) = (BTreeMap::new(), None);
-    while let Some((key, replica)) = store.state().inventory.next_after(after) {
+    while let Some((key, replica)) = store.map.lock().inventory.next_after(after) {
         found.insert(key, replica);
         after = Some(key);
     }
@@ -422,7 +425,7 @@ fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
     let mut left = files(root);
     for (key, replica) in replicas(store).into_iter().filter(|(_, it)| it.packed.is_none()) {
         let name = ReplicaName::whole(key, replica.length);
-        let layout = store.volume(replica.volume).layout();
+        let layout = store.disks.volume(replica.volume).layout();
         let mut take = |place, kind| left.remove(&layout.file(place, &name, kind));
         if replica.is_good() {
             let whole = take(Place::Blocks, FileKind::Data)
@@ -434,7 +437,7 @@ fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
             assert!(kept.contains(&true), "{when}: nothing is left of the bad {key}");
         }
     }
-    let state = store.state();
+    let state = store.map.lock();
     for (key, file) in state.open.without_writer() {
         assert!(left.remove(&file.path()), "{when}: nothing is left of the open {key}");
         let hashes = ReplicaName::copy(ReplicaKey { generation: file.written_under(), ..key });
@@ -450,8 +453,8 @@ fn check_after_start(root: &Path, promises: &Guarantees, process_only: bool, whe
     let mut before = None;
     for _ in 0..2 {
         let store = restart(root);
-        assert!(load_position(store.volumes()[0]).passes >= promises.scrub_passes, "{when}");
-        store.sync_all_deferred(); // This verifies the replicas that were never synced.
+        assert!(load_position(store.disks.volumes()[0]).passes >= promises.scrub_passes, "{when}");
+        store.deferred_syncs.sync_all_deferred(); // This verifies the replicas that were never synced.
         promises.durable.iter().for_each(|block| assert_whole(&store, *block, when));
         if process_only {
             promises.volatile.iter().for_each(|block| assert_whole(&store, *block, when));
@@ -478,7 +481,7 @@ fn check_after_start(root: &Path, promises: &Guarantees, process_only: bool, whe
 /// Checks that if an append to a durable replica left an open block, that block still starts with all of the replica's
 /// bytes.
 fn assert_open_is_not_less(store: &BlockStore, promises: &Guarantees, when: &str) {
-    let state = store.state();
+    let state = store.map.lock();
     for (key, file) in state.open.without_writer() {
         if promises.durable.contains(&key.block.0) {
             let mut found = vec![0; content(key.block.0).len()];
@@ -529,15 +532,16 @@ fn check_going_on(world: &World, errno: i32, when: &str) {
     for block in promises.durable.iter().chain(&promises.volatile) {
         assert_whole(store, *block, when);
     }
-    let failed: Vec<bool> = store.volumes().iter().map(|volume| volume.has_failed()).collect();
+    let failed: Vec<bool> =
+        store.disks.volumes().iter().map(|volume| volume.has_failed()).collect();
     assert!(!failed[1] && (errno != ENOSPC || !failed[0]), "{when}: {failed:?}");
     // The datanode still accepts new blocks, using the other data directory if necessary.
     let next = key(77);
     try_store_block(store, next, &content(77), true)
         .unwrap_or_else(|cause| panic!("{when}: {cause}"));
-    let taken = store.state().inventory.get(next).unwrap();
+    let taken = store.map.lock().inventory.get(next).unwrap();
     assert_eq!(usize::from(taken.volume.0), usize::from(failed[0]), "{when}");
-    store.drop_replica(next).unwrap();
+    store.replicas.drop_replica(next).unwrap();
 }
 
 macro_rules! everywhere {

@@ -8,20 +8,22 @@ use std::sync::{Arc, OnceLock};
 
 use doldam_proto::limits::DATA_DIRECTORIES_MAX;
 use doldam_runtime::Seams;
-use doldam_runtime::disk::{read_file_bounded, write_file_durably};
+use doldam_runtime::disk::{Space, read_file_bounded, write_file_durably};
 use doldam_runtime::tasks::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::StoreError;
 use super::directories::{absolute, has_marker, update};
 use super::format::layout::Layout;
 use super::format::version_file::DirectoryIdentity;
 use super::migrate::old_log;
 use super::startup::scan;
-use super::store::BlockStore;
-use super::volume::{DirectoryError, Volume, read_identity};
+use super::storage::Storage;
+use super::volume::{DirectoryError, Reservation, Volume, read_identity};
 use crate::config::DatanodeConfig;
 use crate::engine::replica::VolumeIndex;
+use crate::engine::volume_choice;
 
 const GROUP_FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -36,7 +38,7 @@ pub(crate) enum Origin {
 
 /// Every data directory that this process has had. The list only grows, so a [`VolumeIndex`] stays valid.
 pub(crate) struct Disks {
-    slots: Vec<OnceLock<Arc<Volume>>>,
+    slots: Vec<OnceLock<Arc<Storage>>>,
     /// The directories of the previous run that this one was started without.
     removed: Mutex<Vec<PathBuf>>,
     pub(crate) added: Notify,
@@ -45,18 +47,29 @@ pub(crate) struct Disks {
 }
 
 impl Disks {
-    pub(super) fn new(volumes: Vec<Arc<Volume>>) -> Self {
-        let mut slots: Vec<_> = volumes.into_iter().map(OnceLock::from).collect();
+    pub(super) fn new(storages: Vec<Arc<Storage>>) -> Self {
+        let mut slots: Vec<_> = storages.into_iter().map(OnceLock::from).collect();
         slots.resize_with(DATA_DIRECTORIES_MAX.max(slots.len()), OnceLock::new);
         Self { slots, removed: Mutex::default(), added: Notify::new(), changing: Arc::default() }
     }
 
-    pub(super) fn get(&self, index: VolumeIndex) -> &Arc<Volume> {
+    /// Returns the data directory at `index`.
+    pub(crate) fn volume(&self, index: VolumeIndex) -> &Arc<Volume> {
+        &self.storage(index).volume
+    }
+
+    /// Returns the replicas in the data directory at `index`.
+    pub(crate) fn storage(&self, index: VolumeIndex) -> &Arc<Storage> {
         self.slots[usize::from(index.0)].get().expect("a directory is listed before it is used")
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Volume>> {
-        self.slots.iter().map_while(OnceLock::get)
+        self.slots.iter().map_while(OnceLock::get).map(|storage| &storage.volume)
+    }
+
+    /// Returns the data directories in their configured order, except those that have been drained.
+    pub(crate) fn volumes(&self) -> Vec<&Arc<Volume>> {
+        self.all().filter(|volume| !volume.is_released()).collect()
     }
 
     /// Returns all directories, except drained ones that have been added again.
@@ -79,27 +92,50 @@ impl Disks {
         let path = absolute(path);
         self.all().filter(|volume| absolute(volume.layout().root()) == path).last()
     }
-}
 
-fn check_works(volume: &Volume) -> Result<(), String> {
-    let failed =
-        |why| Err(format!("it has failed ({why}); replace or remove it, and restart the datanode"));
-    volume.failure().map_or(Ok(()), failed)
-}
+    /// Chooses a data directory for a new replica, and reserves `needed` bytes in it.
+    pub(super) fn choose_volume(
+        &self,
+        needed: u64,
+    ) -> Result<(Arc<Volume>, Reservation), StoreError> {
+        let candidates: Vec<_> =
+            self.all().filter(|it| !it.is_released()).map(|volume| volume.candidate()).collect();
+        let best = candidates.iter().map(|candidate| candidate.available).max().unwrap_or(0);
+        if candidates.iter().all(|candidate| candidate.failed) {
+            return Err(StoreError::NoDirectory);
+        }
+        let full = || match self.volumes().iter().find(|volume| volume.lacks_inodes()) {
+            Some(volume) if best == 0 => {
+                StoreError::NoInodes { path: volume.layout().root().into() }
+            }
+            Some(_) | None => StoreError::NoSpace { needed, available: best },
+        };
+        let Some(index) = volume_choice::choose(&candidates, needed) else { return Err(full()) };
+        let volume = Arc::clone(self.volume(index));
+        match volume.reserve_as_seen(needed) {
+            Some(reservation) => Ok((volume, reservation)),
+            None => Err(full()),
+        }
+    }
 
-impl BlockStore {
+    /// Returns the space to report for `volume`. Healthy directories on the same file system report equal shares of it,
+    /// so that the datanode's total counts it once.
+    pub(crate) fn reported_space(&self, volume: &Volume) -> Space {
+        let space = volume.seen_space();
+        let Some(id) = volume.file_system_id() else { return space };
+        let same = self.volumes().into_iter().filter(|other| other.file_system_id() == Some(id));
+        let directories = same.filter(|other| !other.has_failed()).count().max(1) as u64;
+        Space { total: space.total / directories, available: space.available / directories }
+    }
+
     /// Durably marks the data directory `path` as draining. Performs blocking I/O.
     pub(crate) fn begin_drain(&self, path: &Path) -> Result<Arc<Volume>, String> {
-        let Some(volume) = self.disks.named(path) else {
+        let Some(volume) = self.named(path) else {
             return Err("it is not a data directory; `doldam admin disk ls` lists them".to_owned());
         };
         if !volume.is_released() {
             check_works(volume)?;
-            if !self
-                .disks
-                .all()
-                .any(|other| other.index() != volume.index() && other.takes_blocks())
-            {
+            if !self.all().any(|other| other.index() != volume.index() && other.takes_blocks()) {
                 return Err("no other data directory is in service; add one with `doldam admin disk add`, or move all \
                             replicas off the datanode with `doldam admin decommission`"
                     .to_owned());
@@ -122,7 +158,7 @@ impl BlockStore {
     ) -> Result<Arc<Volume>, String> {
         let is_unlisted = origin == Origin::Command
             && config.dirs.iter().all(|dir| absolute(dir) != absolute(&path));
-        let former = self.disks.named(&path);
+        let former = self.named(&path);
         if let Some(volume) = former.filter(|it| !it.is_released()) {
             check_works(volume)?;
             let resumed =
@@ -133,12 +169,9 @@ impl BlockStore {
         }
         let layout = Layout::new(path);
         let disk = Arc::clone(&seams.disk);
-        let index = self.disks.all().count();
-        let slot = self
-            .disks
-            .slots
-            .get(index)
-            .ok_or("too many directories were added; restart the datanode")?;
+        let index = self.all().count();
+        let slot =
+            self.slots.get(index).ok_or("too many directories were added; restart the datanode")?;
         let failed = |cause: DirectoryError| with_causes(&cause);
         let may_format = origin == Origin::Settings && config.auto_format && former.is_none();
         match read_identity(&*disk, &layout).map_err(failed)? {
@@ -159,13 +192,15 @@ impl BlockStore {
         let (volume, found) =
             Volume::open(disk, layout, VolumeIndex(index as u16), config.reserve_bytes.0)
                 .map_err(failed)?;
-        volume.packs().configure(config.small_log_bytes.0, seams.random.next_u64());
+        let volume = Arc::new(volume);
+        let storage = Storage::of(&volume);
+        storage.packs.configure(config.small_log_bytes.0, seams.random.next_u64());
         if found.is_none() {
             old_log::discard(&volume)
                 .map_err(|cause| format!("cannot remove an old small-block log: {cause}"))?;
         }
         volume.adopt(identity).map_err(failed)?;
-        let content = scan(&volume).map_err(|cause| format!("cannot list it: {cause}"))?;
+        let content = scan(&storage).map_err(|cause| format!("cannot list it: {cause}"))?;
         if !content.replicas.is_empty() || !content.open.is_empty() {
             return Err(
                 "it has replicas; add it to the datanode's settings, and restart the datanode"
@@ -173,9 +208,9 @@ impl BlockStore {
             );
         }
         self.introduce(&volume, is_unlisted).map_err(failed)?;
-        let volume = slot.get_or_init(|| Arc::new(volume));
-        self.disks.added.notify_waiters();
-        Ok(Arc::clone(volume))
+        let added = slot.get_or_init(|| storage);
+        self.added.notify_waiters();
+        Ok(Arc::clone(&added.volume))
     }
 
     /// Makes sure that the next start finds the `new` directory, before it gets any replica.
@@ -191,8 +226,14 @@ impl BlockStore {
             let written = write_file_durably(new.disk(), &new.layout().group_file(), &group);
             written.map_err(DirectoryError::io("writing the GROUP file"))?;
         }
-        let all = self.disks.all().map(AsRef::as_ref).chain([new]);
+        let all = self.all().map(AsRef::as_ref).chain([new]);
         let paths: BTreeSet<_> = all.map(|it| absolute(it.layout().root())).collect();
         [new].into_iter().chain(working).try_for_each(|it| update(it.disk(), it.layout(), &paths))
     }
+}
+
+fn check_works(volume: &Volume) -> Result<(), String> {
+    let failed =
+        |why| Err(format!("it has failed ({why}); replace or remove it, and restart the datanode"));
+    volume.failure().map_or(Ok(()), failed)
 }

@@ -11,13 +11,15 @@ use doldam_runtime::disk::unreliable::flip_bit;
 use super::StoreError;
 use super::read::verify::Verification;
 use super::store::BlockStore;
+use crate::engine::startup_plan::Place;
 use crate::testing::cluster::{TestNode, key, read_verified};
 use crate::testing::{bytes, open_store, store_block, tree_of};
 
 /// Verifies the replica as the block scanner does, but does not quarantine it.
 fn verify(store: &Arc<BlockStore>) -> Result<(), StoreError> {
-    let replica = store.find(key(1))?;
-    let mut verification = Verification::begin(store.open_files(key(1), replica)?, None)?;
+    let replica = store.map.find(key(1))?;
+    let open = store.disks.storage(replica.volume).files.open(Place::Blocks, key(1), replica)?;
+    let mut verification = Verification::begin(open, None)?;
     while verification.step()? > 0 {}
     Ok(())
 }
@@ -84,7 +86,7 @@ async fn no_flipped_bit_reaches_a_reader() {
         let found = read().await;
         assert!(found.is_err() || found.unwrap() == content, "byte {place} of the sidecar");
         // Store the replica again, because the read may have quarantined it.
-        node.store.drop_replica(key(1)).unwrap();
+        node.store.replicas.drop_replica(key(1)).unwrap();
         store_block(&node.store, key(1), &content, true);
     }
     assert_eq!(read().await.unwrap(), content);

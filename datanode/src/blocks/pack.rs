@@ -27,17 +27,15 @@ use self::append::Appender;
 use self::format::{MARK_BYTES, Mark, PackFile, PackName, record_bytes};
 use super::StoreError;
 use super::volume::Volume;
-use super::write::publish_queue::PublishQueue;
 use crate::config::PACK_BYTES_MAX;
 use crate::engine::pack_plan::{PackUsage, Pressure};
 use crate::engine::replica::PackSlot;
 
 /// The packs of one data directory.
-#[derive(Default)]
 pub(crate) struct Packs {
+    volume: Arc<Volume>,
     table: Mutex<Table>,
     appender: Appender,
-    pub(super) publish_queue: PublishQueue,
     /// Held while a marks file is written, and while records are deleted.
     marking: Mutex<()>,
 }
@@ -74,6 +72,15 @@ impl Pack {
 }
 
 impl Packs {
+    pub(super) fn new(volume: Arc<Volume>) -> Self {
+        Self {
+            volume,
+            table: Mutex::default(),
+            appender: Appender::default(),
+            marking: Mutex::default(),
+        }
+    }
+
     /// Sets the size of new packs, where 0 stores new replicas as files, and the random part of their names.
     pub(crate) fn configure(&self, bytes: u64, salt: u64) {
         let mut table = self.table.lock();
@@ -132,11 +139,9 @@ impl Packs {
             change(&mut pack.usage);
         }
     }
-}
 
-impl Volume {
-    fn pack_path(&self, name: &PackName, kind: PackFile) -> PathBuf {
-        self.layout().packs().join(name.file(kind))
+    fn path(&self, name: &PackName, kind: PackFile) -> PathBuf {
+        self.volume.layout().packs().join(name.file(kind))
     }
 
     /// Durably records that a packed replica is quarantined, or back in service. Performs blocking I/O.
@@ -144,12 +149,12 @@ impl Volume {
     /// # Errors
     ///
     /// Fails if the disk is full or returns an error.
-    pub(crate) fn mark_packed(&self, slot: PackSlot, mark: Mark) -> Result<(), StoreError> {
-        self.write_marks(&self.packs().marking.lock(), slot.pack, &[slot.offset], mark)
+    pub(crate) fn mark(&self, slot: PackSlot, mark: Mark) -> Result<(), StoreError> {
+        self.write_marks(&self.marking.lock(), slot.pack, &[slot.offset], mark)
     }
 
     /// Deletes a packed replica of `length` bytes, which must not be in the inventory. Call it only once per record.
-    pub(crate) fn delete_packed(&self, slot: PackSlot, length: u64) {
+    pub(crate) fn delete(&self, slot: PackSlot, length: u64) {
         self.delete_records(slot.pack, &[(slot.offset, length as u32)]);
     }
 
@@ -157,8 +162,8 @@ impl Volume {
     /// mark that does not fit is written later. A record whose mark is lost reappears at the next start, and the
     /// namenode deletes it again.
     fn delete_records(&self, pack: NonZeroU32, records: &[(u32, u32)]) {
-        let marking = self.packs().marking.lock();
-        if self.packs().forget_records(pack, records)
+        let marking = self.marking.lock();
+        if self.forget_records(pack, records)
             && let Err(failure) = self.mark_deleted(&marking, pack)
             && !failure.is_full()
         {
@@ -168,7 +173,7 @@ impl Volume {
 
     /// Writes the marks that a pack's deleted records lack.
     fn mark_deleted(&self, marking: &Marking<'_>, number: NonZeroU32) -> Result<(), StoreError> {
-        let table = &self.packs().table;
+        let table = &self.table;
         let offsets = table.lock().packs.get(&number).map(|pack| pack.unmarked.clone());
         self.write_marks(marking, number, &offsets.unwrap_or_default(), Mark::Deleted)?;
         if let Some(pack) = table.lock().packs.get_mut(&number) {
@@ -185,13 +190,13 @@ impl Volume {
         offsets: &[u32],
         mark: Mark,
     ) -> Result<(), StoreError> {
-        let name = self.packs().name(pack).filter(|_| !offsets.is_empty());
+        let name = self.name(pack).filter(|_| !offsets.is_empty());
         let Some(name) = name else { return Ok(()) };
-        let path = self.pack_path(&name, PackFile::Marks);
+        let path = self.path(&name, PackFile::Marks);
         let write = || {
-            let file = match self.disk().open(&path, OpenMode::Write) {
+            let file = match self.volume.disk().open(&path, OpenMode::Write) {
                 Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
-                    self.disk().open(&path, OpenMode::CreateNew)?
+                    self.volume.disk().open(&path, OpenMode::CreateNew)?
                 }
                 opened => opened?,
             };
@@ -202,17 +207,17 @@ impl Volume {
                 return Ok(());
             }
             file.sync_data()?;
-            self.disk().sync_dir(&self.layout().packs())
+            self.volume.disk().sync_dir(&self.volume.layout().packs())
         };
         write().map_err(|cause| {
             // One file with the wrong owner does not make the disk a failed one.
             let is_denied = cause.kind() == io::ErrorKind::PermissionDenied;
-            let cause = self.explained(&path, cause);
+            let cause = self.volume.explained(&path, cause);
             let failure = StoreError::disk(&path, "marking a packed replica")(cause);
             if failure.is_full() {
-                self.packs().table.lock().pressure.note_full();
+                self.table.lock().pressure.note_full();
             } else if !is_denied {
-                self.note_error(&failure);
+                self.volume.note_error(&failure);
             }
             failure
         })

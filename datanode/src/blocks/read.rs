@@ -2,5 +2,6 @@
 
 pub(crate) mod handle_cache;
 pub(crate) mod memory_file;
+pub(crate) mod open_replica;
 pub(crate) mod readable;
 pub(crate) mod verify;

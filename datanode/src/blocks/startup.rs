@@ -21,7 +21,7 @@ use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::DirectoryIdentity;
 use super::migrate::old_log;
 use super::pack::load::Loader;
-use super::replicas::removal::{empty_trash, move_files};
+use super::storage::Storage;
 use super::volume::{DirectoryError, Volume};
 use super::write::hashes_file::HashesFile;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
@@ -179,9 +179,10 @@ pub(crate) fn require_one(volumes: &[Arc<Volume>]) -> Result<(), Refused> {
 ///
 /// Fails if the directory cannot be listed, its packs cannot be opened, or the datanode may not read a
 /// replica.
-pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
+pub(crate) fn scan(storage: &Storage) -> io::Result<Scan> {
+    let volume = &storage.volume;
     let mut scan = Scan::default();
-    let mut packed = Loader::load(volume, &mut scan)?;
+    let mut packed = Loader::load(storage, &mut scan)?;
     // Replay first, because the steps below empty `trash/`.
     old_log::replay(volume, &mut packed)?;
     // These directories are small and are listed up front. The shards may be large, so they are processed one at a
@@ -197,11 +198,11 @@ pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
             if let Some(also) = aside.remove(&key) {
                 files.unite(also);
             }
-            settle(volume, key, &files, &mut scan);
+            settle(storage, key, &files, &mut scan);
         }
     }
     for (key, files) in aside {
-        settle(volume, key, &files, &mut scan);
+        settle(storage, key, &files, &mut scan);
     }
     packed.finish(&mut scan)?;
     assign_hashes(volume, &mut scan);
@@ -297,26 +298,26 @@ fn belongs(place: Place, name: &ReplicaName, kind: FileKind) -> bool {
 }
 
 /// Carries out the start-up plan for the files of one replica, and records the result in `scan`.
-fn settle(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
+fn settle(storage: &Storage, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     let plan = plan(files.found);
     let removed = plan.remove_data.iter().filter_map(|place| Some((place, files.data.get(place)?)));
     let removed = removed
         .chain(plan.remove_side.iter().filter_map(|place| Some((place, files.side.get(place)?))));
     for (place, entry) in removed {
-        remove(volume, *place, entry);
+        remove(&storage.volume, *place, entry);
     }
     if plan.is_open {
-        keep_open(volume, key, files, scan);
+        keep_open(&storage.volume, key, files, scan);
     } else if plan.standing == StartupState::Gone {
         scan.removed += 1;
     }
     match plan.standing {
         StartupState::Gone => {}
-        StartupState::Published => settle_published(volume, key, files, scan),
-        StartupState::HalfPublished => finish_publishing(volume, key, files, scan),
+        StartupState::Published => settle_published(storage, key, files, scan),
+        StartupState::HalfPublished => finish_publishing(storage, key, files, scan),
         StartupState::Quarantined { damage } => {
             let name_from = [Place::Quarantine, Place::Blocks];
-            settle_bad(volume, key, files, name_from, damage.map(str::to_owned), scan);
+            settle_bad(storage, key, files, name_from, damage.map(str::to_owned), scan);
         }
     }
 }
@@ -335,12 +336,13 @@ fn keep_open(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
 
 /// Finishes an interrupted finalization by moving the sidecar next to its data file. The replica is marked as unsynced,
 /// so that it is verified, because it is unknown whether either file was synced.
-fn finish_publishing(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
+fn finish_publishing(storage: &Storage, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     let (Some(data), Some(side)) =
         (files.data.get(&Place::Blocks), files.side.get(&Place::Writing))
     else {
         return; // Unreachable: a half-published replica has both files.
     };
+    let volume = &storage.volume;
     let moved = if side.name == data.name {
         let from = volume.layout().file(Place::Writing, &side.name, FileKind::Side);
         let to = volume.layout().file(Place::Blocks, &side.name, FileKind::UnsyncedSide);
@@ -350,16 +352,16 @@ fn finish_publishing(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut
     };
     if let Err(why) = moved {
         let damage = Some(format!("its sidecar cannot be moved to its data file: {why}"));
-        return settle_bad(volume, key, files, [Place::Blocks, Place::Quarantine], damage, scan);
+        return settle_bad(storage, key, files, [Place::Blocks, Place::Quarantine], damage, scan);
     }
     let kind = FileKind::UnsyncedSide;
     let mut whole = Files { found: files.found, ..Files::default() };
     whole.data.insert(Place::Blocks, *data);
     whole.side.insert(Place::Blocks, Entry { kind, ..*side });
-    settle_published(volume, key, &whole, scan);
+    settle_published(storage, key, &whole, scan);
 }
 
-fn settle_published(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
+fn settle_published(storage: &Storage, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     let (Some(data), Some(side)) = (files.data.get(&Place::Blocks), files.side.get(&Place::Blocks))
     else {
         return; // Unreachable: a published replica has both files.
@@ -375,7 +377,7 @@ fn settle_published(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut 
         None
     };
     if damage.is_some() {
-        return settle_bad(volume, key, files, [Place::Blocks, Place::Quarantine], damage, scan);
+        return settle_bad(storage, key, files, [Place::Blocks, Place::Quarantine], damage, scan);
     }
     if data.bytes > length {
         scan.oversized.push(key);
@@ -384,11 +386,12 @@ fn settle_published(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut 
         FileKind::UnsyncedSide => ReplicaState::Unsynced,
         FileKind::Data | FileKind::Copy | FileKind::Side | FileKind::Hashes => ReplicaState::Final,
     };
-    scan.replicas.insert(key, Replica { length, volume: volume.index(), state, packed: None });
+    let volume = storage.volume.index();
+    scan.replicas.insert(key, Replica { length, volume, state, packed: None });
 }
 
 fn settle_bad(
-    volume: &Volume,
+    storage: &Storage,
     key: ReplicaKey,
     files: &Files,
     name_from: [Place; 2],
@@ -398,13 +401,16 @@ fn settle_bad(
     let entries = name_from.iter().flat_map(|place| [files.data.get(place), files.side.get(place)]);
     let Some(name) = entries.flatten().map(|entry| entry.name).next() else { return };
     for entry in [files.data.get(&Place::Blocks), files.side.get(&Place::Blocks)].iter().flatten() {
-        if let Err(failure) = move_files(volume, &entry.name, Place::Blocks, Place::Quarantine) {
+        if let Err(failure) =
+            storage.files.move_files(&entry.name, Place::Blocks, Place::Quarantine)
+        {
             warn!(%failure, "cannot move a bad replica to quarantine");
         }
     }
     let length = name.length.unwrap_or_default();
     let state = ReplicaState::Quarantined;
-    scan.replicas.insert(key, Replica { length, volume: volume.index(), state, packed: None });
+    let volume = storage.volume.index();
+    scan.replicas.insert(key, Replica { length, volume, state, packed: None });
     if let Some(what) = damage {
         warn!(%key, what, "quarantined a corrupt replica");
         scan.damage.push((key, what));
@@ -459,20 +465,6 @@ pub(crate) fn resolve_duplicate(
         }
         (true, true) | (false, false) => Duplicate::LeaveSecond,
     }
-}
-
-/// Deletes a replica that also exists elsewhere.
-pub(crate) fn remove_duplicate(volume: &Volume, key: ReplicaKey, replica: &Replica) {
-    if let Some(slot) = replica.packed {
-        return volume.delete_packed(slot, replica.length);
-    }
-    let name = ReplicaName::whole(key, replica.length);
-    for place in [Place::Blocks, Place::Quarantine] {
-        if let Err(failure) = move_files(volume, &name, place, Place::Trash) {
-            warn!(%failure, "cannot remove a replica that is stored twice");
-        }
-    }
-    empty_trash(volume, &name);
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! One data directory (a volume): its identity, free space and health.
+//! One data directory (a volume): its identity, free space and health. [`Storage`](super::storage::Storage) has its
+//! replicas.
 
 mod denial;
 mod file_system;
@@ -27,7 +28,6 @@ use self::service::Service;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::{DirectoryIdentity, VERSION_FILE_BYTES, VersionFileError};
-use super::pack::Packs;
 use super::{StoreError, is_directory_failure};
 use crate::engine::replica::VolumeIndex;
 use crate::engine::scrub_plan::ScrubPosition;
@@ -130,15 +130,10 @@ pub(crate) struct Volume {
     checks: AtomicU64,
     /// The file system's usage at the last query.
     seen_usage: Mutex<Usage>,
-    packs: Packs,
     pub(crate) pacer: DiskPacer,
-    /// Held while a large file is deleted, so that such deletions run one at a time.
-    removing: Mutex<()>,
     failure: Mutex<Option<Failure>>,
-    /// Locked before the store's state and before `failure`.
+    /// Locked before the replica map and before `failure`.
     denied: Mutex<Denied>,
-    /// Held while files move into or out of the quarantine, so that no file is orphaned there.
-    pub(super) quarantining: Mutex<()>,
     pub(crate) service: Service,
     /// The lock on the directory, or `None` if the directory could not be opened or has been drained.
     lock: Mutex<Option<DirLock>>,
@@ -221,12 +216,9 @@ impl Volume {
             scrub: Mutex::default(),
             checks: AtomicU64::new(0),
             seen_usage: Mutex::new(unknown),
-            packs: Packs::default(),
             pacer: DiskPacer::default(),
-            removing: Mutex::default(),
             failure: Mutex::new(None),
             denied: Mutex::default(),
-            quarantining: Mutex::default(),
             service: Service::default(),
             lock: Mutex::default(),
         }
@@ -336,11 +328,6 @@ impl Volume {
         }
     }
 
-    /// Returns this directory's packs of small replicas.
-    pub(crate) fn packs(&self) -> &Packs {
-        &self.packs
-    }
-
     /// Returns the cause of the data directory's failure, or `None` if it is healthy.
     pub(crate) fn failure(&self) -> Option<String> {
         self.failure.lock().as_ref().map(|failure| failure.why.clone())
@@ -371,6 +358,16 @@ impl Volume {
         self.failure.lock().as_ref().is_some_and(|failure| failure.silent)
     }
 
+    /// Returns the timeout error for an unresponsive data directory. Callers return it instead of accessing the
+    /// directory again.
+    pub(super) fn unresponsive_error(&self) -> StoreError {
+        StoreError::Disk {
+            path: self.layout.root().to_owned(),
+            during: "accessing an unresponsive data directory",
+            source: io::ErrorKind::TimedOut.into(),
+        }
+    }
+
     /// Marks the data directory as failed because it has not responded for `waited`.
     pub(crate) fn mark_unresponsive(&self, waited: Duration) {
         let mut failure = self.failure.lock();
@@ -383,22 +380,26 @@ impl Volume {
 
     /// Runs the health check, which detects failures even on an idle data directory. Marks the directory as failed
     /// unless it still belongs to `node` and can be written, synced and read. Performs blocking I/O.
-    pub(crate) fn check(&self, node: NodeUuid) {
-        if let Err((during, path, cause)) = self.try_check(node)
+    pub(super) fn check(&self, node: NodeUuid, has_packs: impl FnOnce() -> bool) {
+        if let Err((during, path, cause)) = self.try_check(node, has_packs)
             && is_directory_failure(&cause)
         {
             self.fail(during, &path, &cause);
         }
     }
 
-    fn try_check(&self, node: NodeUuid) -> Result<(), (&'static str, PathBuf, io::Error)> {
+    fn try_check(
+        &self,
+        node: NodeUuid,
+        has_packs: impl FnOnce() -> bool,
+    ) -> Result<(), (&'static str, PathBuf, io::Error)> {
         let layout = &self.layout;
         let during = |during, path: PathBuf| move |cause| (during, path, cause);
         let is_ours = self.is_ours(node);
         is_ours.map_err(during("checking its datanode identity", layout.version_file()))?;
         let places = [Place::Blocks, Place::Writing, Place::Quarantine, Place::Trash];
         let places = places.into_iter().map(|place| layout.place(place));
-        for directory in places.chain(self.packs.exist().then(|| layout.packs())) {
+        for directory in places.chain(has_packs().then(|| layout.packs())) {
             let found = self.disk.file_bytes(&directory);
             let found = found.and_then(|it| it.ok_or(io::ErrorKind::NotFound.into()));
             found.map_err(during("checking its contents", directory))?;

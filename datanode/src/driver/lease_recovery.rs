@@ -29,8 +29,8 @@ pub(super) async fn recover(
     order: RecoverOrder,
 ) -> Result<(), StoreError> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
-    let take = node.store.begin_recovery(key)?;
-    node.store.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
+    let take = node.store.map.begin_recovery(key)?;
+    node.store.map.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
     let store = Arc::clone(&node.store);
     let (recovered, measurement) = in_thread(move || {
         let recovered = store.recover(&take, order)?;
@@ -41,7 +41,7 @@ pub(super) async fn recover(
     .await?;
     let report = wire::RecoveredReplica { measurement, ..report_of(order_id, key, recovered) };
     let report = Report::Recovered(epoch, report);
-    node.store.pending_reports().report(vec![report]).map_err(|why| failed("reporting", why))
+    node.store.reports.report(vec![report]).map_err(|why| failed("reporting", why))
 }
 
 fn report_of(order_id: u64, key: ReplicaKey, recovered: Recovered) -> wire::RecoveredReplica {
@@ -73,25 +73,25 @@ fn report_of(order_id: u64, key: ReplicaKey, recovered: Recovered) -> wire::Reco
 /// reported again.
 pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), StoreError> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
-    let take = match node.store.begin_take_over(key) {
+    let take = match node.store.map.begin_take_over(key) {
         Err(StoreError::Exists { .. }) => {
             let store = Arc::clone(&node.store);
             return in_thread(move || {
                 let (length, value) = (order.length, order.chaining_value);
-                let replica = store.open(key)?;
+                let replica = store.replicas.open(key)?;
                 if replica.length != length {
                     return Err(StoreError::OtherBytes { key, length });
                 }
                 // The replica may be corrupt, or belong to a version of the namespace that the namenode has lost.
-                store.verify(key, Some(ExpectedReplica { length, value }))?;
-                store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
+                store.replicas.verify(key, Some(ExpectedReplica { length, value }))?;
+                store.reports.event(key, ReplicaEvent::Stored { length, value });
                 Ok(())
             })
             .await;
         }
         begun => begun?,
     };
-    node.store.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
+    node.store.map.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
     let store = Arc::clone(&node.store);
     in_thread(move || store.finish(take, order)).await
 }
@@ -103,13 +103,13 @@ pub(super) async fn drop_replica(
     key: ReplicaKey,
     until: Uptime,
 ) -> Result<(), StoreError> {
-    node.store.end_writer(key, node.config.downstream_timeout.0).await?;
+    node.store.map.end_writer(key, node.config.downstream_timeout.0).await?;
     in_thread(move || {
         // Check the deadline on the blocking thread rather than before, because the thread may start late.
         if node.seams.clock.now() >= until {
             return Err(failed("deleting a replica", "it timed out before it started".to_owned()));
         }
-        node.store.drop_replica(key).map(|_was_here| ())
+        node.store.replicas.drop_replica(key).map(|_was_here| ())
     })
     .await
 }

@@ -25,7 +25,7 @@ const PAGE: Limit = Limit::new("datanode.offer_page", 1024);
 pub(crate) async fn offer_parity(node: &Node, ids: Range<u64>) {
     let mut after = ReplicaKey { block: BlockId(ids.start), generation: Generation(0) };
     while after.block.0 < ids.end {
-        let page = node.store.replicas_after(after, PAGE.get());
+        let page = node.store.map.replicas_after(after, PAGE.get());
         let Some((last, _)) = page.last() else { return };
         after = *last;
         for (key, length) in page {
@@ -43,7 +43,7 @@ pub(crate) async fn offer_parity(node: &Node, ids: Range<u64>) {
 /// Returns the offer for a replica, if it ends with a manifest.
 fn read_offer(store: &BlockStore, key: ReplicaKey) -> Option<AdoptStripe> {
     let unreadable = |cause: &dyn std::fmt::Display| warn!(%key, %cause, "cannot read a manifest");
-    let replica = store.open(key).inspect_err(|cause| unreadable(cause)).ok()?;
+    let replica = store.replicas.open(key).inspect_err(|cause| unreadable(cause)).ok()?;
     let mut manifest = vec![0; MANIFEST_BYTES];
     let read = replica.data.read_exact_at(&mut manifest, replica.length - MANIFEST_BYTES as u64);
     read.inspect_err(|cause| unreadable(cause)).ok()?;

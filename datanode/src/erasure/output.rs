@@ -105,9 +105,7 @@ impl Output {
         let stored = ReplicaEvent::Stored { length: self.length, value: digest.chaining_value };
         let publish = move || {
             let (key, store) = (partial.key(), Arc::clone(&partial.store));
-            partial
-                .publish(&tree, &digest, true)
-                .map(|_| store.pending_reports().event(key, stored))
+            partial.publish(&tree, &digest, true).map(|_| store.reports.event(key, stored))
         };
         run_blocking(publish).await.map_err(|_panicked| write_failed())??;
         Ok(())

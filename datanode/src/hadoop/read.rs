@@ -403,7 +403,9 @@ async fn send_cached(
     // Reading and writing separately also tells a failed disk from a failed connection.
     let mut rest = vec![0; (unsent.end - unsent.start) as usize];
     let read = replica.data().read_exact_at(&mut rest, unsent.start);
-    read.map_err(|cause| node.store.judge(replica, replica.failed("reading a block", cause)))?;
+    read.map_err(|cause| {
+        node.store.replicas.judge(replica, replica.failed("reading a block", cause))
+    })?;
     output.send([rest.as_slice(), &[]], STALL_AFTER).await
 }
 

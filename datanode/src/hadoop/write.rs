@@ -288,7 +288,7 @@ async fn resume_of(
     if chaining_value.is_empty() {
         let store = Arc::clone(&node.store);
         let groups = run_blocking(move || {
-            let replica = store.open_to_read(key, length)?;
+            let replica = store.replicas.open_to_read(key, length)?;
             if replica.received_since(previous)? < length && !is_off(Safeguard::WriterHashes) {
                 return Err(StoreError::OtherBytes { key, length });
             }

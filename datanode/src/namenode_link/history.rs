@@ -32,7 +32,7 @@ async fn on_each<T: Send + 'static>(
     within: Duration,
     work: impl Fn(&Volume) -> T + Clone + Send + 'static,
 ) -> Vec<T> {
-    let volumes = node.store.volumes().into_iter().filter(|volume| !volume.has_failed());
+    let volumes = node.store.disks.volumes().into_iter().filter(|volume| !volume.has_failed());
     let running: Vec<_> = volumes
         .map(|volume| {
             let (volume, work) = (Arc::clone(volume), work.clone());

@@ -33,7 +33,7 @@ pub(crate) fn compose(
     let working = volumes.iter().filter(|volume| !volume.failed);
     let sync_us = working.map(|volume| volume.sync_us).max().unwrap_or(0);
     let (fingerprint, replicas, quarantined, withdrawn, left_open) = {
-        let state = node.store.state();
+        let state = node.store.map.lock();
         let left_open = state.open.without_writer().count() as u64;
         let inventory = &state.inventory;
         let (bad, withdrawn) = (inventory.quarantined_count(), inventory.withdrawn_count());
@@ -64,7 +64,7 @@ pub(crate) fn compose(
         active_streams: active_streams as u32,
         fingerprint: fingerprint.to_bytes().to_vec().into(),
         replica_count: replicas,
-        unverified: node.store.deferred_syncs().unverified(),
+        unverified: node.store.deferred_syncs.unverified(),
         events: bundle.events.into_iter().map(|(key, change)| event(key, change)).collect(),
         results: answers.map(result).collect(),
         wall_ms: node.seams.clock.wall_ms(),
@@ -105,8 +105,8 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
     }
     let mode = if volume.is_draining() { VolumeMode::Draining } else { VolumeMode::InService };
     let obstacle = volume.service.obstacle.lock().clone();
-    let replicas = node.store.state().inventory.count_in(volume.index());
-    let (space, scrub) = (node.store.reported_space(volume), volume.scrub());
+    let replicas = node.store.map.lock().inventory.count_in(volume.index());
+    let (space, scrub) = (node.store.disks.reported_space(volume), volume.scrub());
     let failure = shortened(volume.failure().unwrap_or_default());
     let (denied_replicas, denial) = volume.denial();
     wire::VolumeStatus {
@@ -117,7 +117,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
         held_blocks: obstacle.blocks.iter().map(|block| block.0).collect(),
         unlisted: volume.is_unlisted(),
         capacity: space.total,
-        used: node.store.used_bytes(volume.index()),
+        used: node.store.map.used_bytes(volume.index()),
         available: space.available,
         failed: volume.has_failed(),
         failure,

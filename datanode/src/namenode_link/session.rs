@@ -54,7 +54,7 @@ pub(super) async fn run(
     let (outgoing, messages) = mpsc::channel(OUTGOING_MAX.get());
     let told_at = node.seams.clock.now();
     let sweep = Some(Sweep::START);
-    let swept = node.store.sweep_count();
+    let swept = node.store.map.sweep_count();
     let offers_parity = registration.orphans.0 < registration.orphans.1;
     let mut session =
         Session { node, registration, outgoing, sequence: 0, told_at, swept, sweep, offers_parity };
@@ -137,7 +137,7 @@ impl Session<'_> {
         let mut offering = Box::pin(offer_parity(node, first..end));
         loop {
             let (mut measured, mut disk) = (Vec::new(), None);
-            let takes_orders = node.store.pending_reports().has_room_for_answers();
+            let takes_orders = node.store.reports.has_room_for_answers();
             tokio::select! {
                 biased; // Heartbeats come first, so that a flood of commands cannot delay them.
                 () = self.node.stopping.cancelled() => return End::Stopping,
@@ -145,7 +145,7 @@ impl Session<'_> {
                 Some(finished) = measuring.next() => measured = finished,
                 Some(finished) = changing.next() => disk = Some(finished),
                 () = &mut offering, if self.offers_parity => self.offers_parity = false,
-                () = self.node.store.pending_reports().changed() => {}
+                () = self.node.store.reports.changed() => {}
                 message = orders.message(), if takes_orders => match message {
                     Ok(Some(message)) => {
                         if self.hear(driver, &to_measure, &to_change, message).await.is_err() {
@@ -199,7 +199,7 @@ impl Session<'_> {
                 Err(bad) => {
                     warn!(order = id, %bad, "invalid datanode command");
                     let (epoch, result) = (self.registration.epoch, Err(bad.to_string()));
-                    self.node.store.pending_reports().answer(Answer { epoch, order: id, result });
+                    self.node.store.reports.answer(Answer { epoch, order: id, result });
                 }
             }
         }
@@ -216,15 +216,16 @@ impl Session<'_> {
         disk: Option<wire::DiskResult>,
     ) -> Result<(), End> {
         let now = self.node.seams.clock.now();
-        let pending_reports = self.node.store.pending_reports();
+        let pending_reports = &self.node.store.reports;
         pending_reports.stream_alive(now);
-        let count = || self.node.store.sweep_count();
+        let count = || self.node.store.map.sweep_count();
         if self.sweep.is_none() && is_due(now.saturating_sub(self.told_at), self.swept, count) {
             self.told_at = now;
             self.swept = count();
             self.sweep = Some(Sweep::START);
         }
-        self.sweep = self.sweep.and_then(|at| self.node.store.sweep(at, EVENTS_PER_MESSAGE.get()));
+        self.sweep =
+            self.sweep.and_then(|at| self.node.store.replicas.sweep(at, EVENTS_PER_MESSAGE.get()));
         let mut bundle = pending_reports.take(now, EVENTS_PER_MESSAGE.get());
         for answer in &mut bundle.answers {
             if let Err(why) = &mut answer.result {

@@ -17,7 +17,7 @@ use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::BackgroundTasks;
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use tokio::sync::watch::{Receiver, Sender};
+use tokio::sync::watch;
 use tokio_stream::Stream;
 use tonic::service::Routes;
 use tonic::{Response, Streaming};
@@ -45,7 +45,7 @@ struct FakeNamenode {
 }
 
 struct Service {
-    view: Receiver<wire::GroupView>,
+    view: watch::Receiver<wire::GroupView>,
     registered: mpsc::Sender<RegisterRequest>,
     conversations: mpsc::Sender<Conversation>,
     answers: Arc<Mutex<VecDeque<Result<RegisterResponse, Status>>>>,
@@ -98,12 +98,12 @@ impl DatanodeService for Service {
 
 impl FakeNamenode {
     async fn start(answers: Vec<Result<RegisterResponse, Status>>) -> Self {
-        Self::start_beside(Routes::default(), Sender::default().subscribe(), answers).await
+        Self::start_beside(Routes::default(), watch::Sender::default().subscribe(), answers).await
     }
 
     async fn start_beside(
         others: Routes,
-        view: Receiver<wire::GroupView>,
+        view: watch::Receiver<wire::GroupView>,
         answers: Vec<Result<RegisterResponse, Status>>,
     ) -> Self {
         let listener = RealNet.bind("127.0.0.1:0").await.unwrap();
@@ -379,7 +379,7 @@ async fn a_copy_command_replicates_to_its_target_and_invalid_ones_fail() {
     stream.order(1, vec![(1, Kind::Copy(copy.clone()))]).await;
     let result = stream.result_of(1).await;
     assert!(result.done, "{result:?}");
-    target.store.verify(key(1), None).unwrap();
+    target.store.replicas.verify(key(1), None).unwrap();
 
     let unknown = wire::CopyOrder { block_id: 77, ..copy.clone() };
     let senseless = wire::CopyOrder { length: 0, ..copy };

@@ -37,7 +37,7 @@ pub(crate) fn pages(
 /// down, because it still serves clients that know its replicas.
 fn readiness(node: &Node) -> Health {
     let registered = node.membership.node_id().is_some();
-    let working = node.store.volumes().iter().filter(|volume| !volume.has_failed()).count();
+    let working = node.store.disks.volumes().iter().filter(|volume| !volume.has_failed()).count();
     Health::new(registered && working > 0)
         .with("registered", registered)
         .with("working_directories", working)
@@ -56,11 +56,11 @@ fn health(node: &Node) -> Health {
         let why = volume.failure()?;
         Some(format!("{}: {why}", volume.layout().root().display()))
     };
-    let failed: Vec<String> = node.store.volumes().into_iter().filter_map(failure).collect();
+    let failed: Vec<String> = node.store.disks.volumes().into_iter().filter_map(failure).collect();
     let connected = node.membership.is_connected();
-    let serving = failed.len() < node.store.volumes().len();
+    let serving = failed.len() < node.store.disks.volumes().len();
     let (replicas, quarantined, withdrawn) = {
-        let inventory = &node.store.state().inventory;
+        let inventory = &node.store.map.lock().inventory;
         (inventory.len(), inventory.quarantined_count(), inventory.withdrawn_count())
     };
     Health::new(connected && serving)
@@ -114,7 +114,7 @@ fn directory_row(node: &Node, volume: &Volume) -> String {
         None if volume.is_draining() => ("suspect", "draining".to_owned()),
         None => ("live", "ok".to_owned()),
     };
-    let stored = node.store.state().inventory.stored_bytes(volume.index());
+    let stored = node.store.map.lock().inventory.stored_bytes(volume.index());
     let percent = 100.0 * usage.used as f64 / space.total.max(1) as f64;
     format!(
         "<tr><td><code>{directory}</code></td><td class=\"state {class}\">{state}</td><td>{}</td><td>{}</td>\
@@ -131,8 +131,8 @@ fn directory_row(node: &Node, volume: &Volume) -> String {
 
 fn page(node: &Node) -> String {
     let rows: String =
-        node.store.volumes().into_iter().map(|volume| directory_row(node, volume)).collect();
-    let replicas = node.store.state().inventory.len();
+        node.store.disks.volumes().into_iter().map(|volume| directory_row(node, volume)).collect();
+    let replicas = node.store.map.lock().inventory.len();
     let link = if node.membership.is_connected() {
         "<span class=\"state live\">connected</span>"
     } else {
@@ -167,7 +167,7 @@ mod tests {
         let node = TestNode::start(1).await;
         node.node.membership.set_connected(true);
         assert!(health(&node.node).healthy);
-        node.store.volumes()[0].mark_unresponsive(Duration::from_secs(30));
+        node.store.disks.volumes()[0].mark_unresponsive(Duration::from_secs(30));
         let health = health(&node.node);
         assert!(!health.healthy);
         let directory = node.dir.path().display().to_string();
@@ -189,7 +189,7 @@ mod tests {
         assert!(!synced().healthy);
         node.node.membership.confirm();
         assert!(synced().healthy);
-        node.store.volumes()[0].mark_unresponsive(Duration::from_secs(30));
+        node.store.disks.volumes()[0].mark_unresponsive(Duration::from_secs(30));
         assert!(!ready().healthy && !synced().healthy);
     }
 

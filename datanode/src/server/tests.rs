@@ -83,7 +83,8 @@ async fn startup_errors_name_their_cause() {
 #[tokio::test]
 async fn corrupt_duplicates_in_two_directories_are_removed_together() {
     let content = bytes(1000);
-    let drop_them = |store: &Arc<BlockStore>| assert!(store.drop_bad_replica(key(1)).unwrap());
+    let drop_them =
+        |store: &Arc<BlockStore>| assert!(store.replicas.drop_bad_replica(key(1)).unwrap());
     let replace_them = |store: &Arc<BlockStore>| store_block(store, key(1), &bytes(1000), true);
     for let_go in [&drop_them as &dyn Fn(&Arc<BlockStore>), &replace_them] {
         let (first, second) = (with_replica(&content), with_replica(&content));
@@ -106,7 +107,7 @@ async fn one_of_two_good_duplicates_in_two_directories_is_removed() {
     let (one, two) = (with_replica(&bytes(500)), with_replica(&bytes(500)));
     same_node(&one, &two);
     let store = opened(&[&one, &two]).await;
-    assert!(store.verify(key(1), None).is_ok());
+    assert!(store.replicas.verify(key(1), None).is_ok());
     assert!(data_file(&one, 500).exists() && !data_file(&two, 500).exists());
 }
 
@@ -118,7 +119,7 @@ async fn of_two_copies_the_one_on_stable_storage_is_kept() {
     drop(store);
     same_node(&one, &two);
     let store = opened(&[&one, &two]).await;
-    assert!(store.verify(key(1), None).is_ok());
+    assert!(store.replicas.verify(key(1), None).is_ok());
     assert!(!data_file(&one, 500).exists() && data_file(&two, 500).exists());
 }
 
@@ -129,11 +130,11 @@ async fn an_unsynced_duplicate_of_a_corrupt_replica_is_synced_and_not_reported_a
     store_block(&open_store(Arc::new(RealDisk), &[two.path()]), key(1), &bytes(500), false);
     same_node(&one, &two);
     let store = opened(&[&one, &two]).await;
-    assert_eq!(store.find(key(1)).unwrap().state, ReplicaState::Unsynced);
-    let events = store.pending_reports().take(Duration::ZERO, 10).events;
+    assert_eq!(store.map.find(key(1)).unwrap().state, ReplicaState::Unsynced);
+    let events = store.reports.take(Duration::ZERO, 10).events;
     assert!(events.is_empty(), "{events:?}");
-    store.sync_all_deferred();
-    assert_eq!(store.find(key(1)).unwrap().state, ReplicaState::Final);
+    store.deferred_syncs.sync_all_deferred();
+    assert_eq!(store.map.find(key(1)).unwrap().state, ReplicaState::Final);
 }
 
 #[tokio::test]
@@ -142,12 +143,12 @@ async fn of_a_damaged_and_a_good_copy_the_good_one_is_kept() {
     same_node(&one, &two);
     std::fs::write(data_file(&one, 500), vec![0; 500]).unwrap();
     let store = opened(&[&one, &two]).await;
-    assert!(store.verify(key(1), None).is_ok());
+    assert!(store.replicas.verify(key(1), None).is_ok());
     assert!(!data_file(&one, 500).exists() && data_file(&two, 500).exists());
     drop(store);
     // Restart with the directories in reverse order: the good replica is still served.
     let store = opened(&[&two, &one]).await;
-    assert!(store.verify(key(1), None).is_ok());
+    assert!(store.replicas.verify(key(1), None).is_ok());
 }
 
 /// Creates two data directories of one datanode. The first has a replica, and the second an abandoned open copy of the
@@ -173,9 +174,9 @@ async fn an_abandoned_open_block_is_deleted_once_its_replica_is_durable() {
     let (first, second, left) = with_left(&content, false);
     let store = opened(&[&first, &second]).await;
     assert!(left.exists(), "its bytes may be the last if the power goes now");
-    store.sync_all_deferred();
+    store.deferred_syncs.sync_all_deferred();
     assert!(!left.exists());
-    store.verify(key(1), None).unwrap();
+    store.replicas.verify(key(1), None).unwrap();
 }
 
 #[tokio::test]
@@ -185,7 +186,7 @@ async fn an_abandoned_open_block_is_kept_if_its_replica_is_corrupt() {
     std::fs::write(data_file(&first, 100), [&content[..99], &[!content[99]]].concat()).unwrap();
     let store = opened(&[&first, &second]).await;
     assert!(left.exists());
-    assert!(store.state().open.get(key(1)).is_some());
+    assert!(store.map.lock().open.get(key(1)).is_some());
 }
 
 #[tokio::test]
@@ -198,8 +199,8 @@ async fn a_thousand_replicas_are_found_from_their_names() {
         }
     }
     let store = opened(&[&dir]).await;
-    assert_eq!(store.state().inventory.len(), 1000);
-    assert!(!store.pending_reports().take(Duration::ZERO, 10).events.iter().any(|_| true));
+    assert_eq!(store.map.lock().inventory.len(), 1000);
+    assert!(!store.reports.take(Duration::ZERO, 10).events.iter().any(|_| true));
 }
 
 #[tokio::test]
@@ -213,9 +214,9 @@ async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
         disk.fail(operation, path, 5);
         let seams = Seams { disk: disk.handle(), ..Seams::system() };
         let store = super::open_store(&config(&[&one, &two]), &seams).await.unwrap().0;
-        let failed: Vec<bool> = store.volumes().iter().map(|it| it.has_failed()).collect();
+        let failed: Vec<bool> = store.disks.volumes().iter().map(|it| it.has_failed()).collect();
         assert_eq!(failed, [false, true], "{operation:?}");
-        assert!(store.verify(key(1), None).is_ok());
+        assert!(store.replicas.verify(key(1), None).is_ok());
         store_block(&store, key(block), &bytes(10), true);
         disk.heal();
     }

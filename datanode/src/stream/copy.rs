@@ -23,8 +23,8 @@ use super::read_ahead::{Caching, ReadAhead};
 use super::write::ack::AckTracker;
 use super::write::forward::{self, Timeouts};
 use crate::blocks::StoreError;
+use crate::blocks::read::open_replica::OpenReplica;
 use crate::blocks::read::readable::Readable;
-use crate::blocks::store::OpenReplica;
 use crate::engine::replica::ReplicaKey;
 use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
@@ -68,8 +68,9 @@ async fn send_copy(
     order: CopyOrder,
     trace: &TraceId,
 ) -> Result<(), Failure> {
-    let replica = Arc::new(node.store.open(key)?);
-    check_against_order(&replica, &order).map_err(|bad| node.store.note_read_error(key, bad))?;
+    let replica = Arc::new(node.store.replicas.open(key)?);
+    check_against_order(&replica, &order)
+        .map_err(|bad| node.store.replicas.note_read_error(key, bad))?;
     let mut targets = order.targets.iter().cloned();
     let Some(next) = targets.next() else {
         return Err(Failure::here(Code::BadRequest, "a copy without a target"));
@@ -135,7 +136,7 @@ async fn send_frames(
     next: &NodeAddress,
 ) -> Result<(), Failure> {
     let key = replica.key;
-    let bad = |failure| Failure::from(node.store.note_read_error(key, failure));
+    let bad = |failure| Failure::from(node.store.replicas.note_read_error(key, failure));
     let nodes = replica.sidecar.read_all_nodes().map_err(bad)?;
     let header = *replica.sidecar.header();
     let caching = Caching::for_repair(node, replica);

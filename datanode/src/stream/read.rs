@@ -181,7 +181,7 @@ async fn prepare_member(
     if purpose == Purpose::Check {
         let key = ReplicaKey { block: request.id, generation: request.generation };
         let store = Arc::clone(&node.store);
-        let synced = run_blocking(move || store.settle(key)).await;
+        let synced = run_blocking(move || store.deferred_syncs.settle(key)).await;
         synced.map_err(|_panicked| Failure::here(Code::Disk, "syncing a replica failed"))??;
     }
     prepare_stored(node, request).await
@@ -202,8 +202,8 @@ async fn prepare_stored(node: &Arc<Node>, request: ReadBlock) -> Result<Prepared
 
 fn open(node: &Node, key: ReplicaKey, request: &ReadBlock) -> Result<Readable, StoreError> {
     match request.block_length {
-        Some(length) => node.store.open_to_read(key, length),
-        None => Ok(Readable::Whole(Arc::new(node.store.open(key)?))),
+        Some(length) => node.store.replicas.open_to_read(key, length),
+        None => Ok(Readable::Whole(Arc::new(node.store.replicas.open(key)?))),
     }
 }
 
@@ -225,7 +225,7 @@ fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepa
     let block_length = request.block_length.unwrap_or_else(|| readable.length());
     let range = in_groups(request, block_length)?;
     let proof = readable.proof(block_length, groups_of(range.start)..groups_of(range.end));
-    let proof = proof.map_err(|failure| node.store.judge(&readable, failure))?;
+    let proof = proof.map_err(|failure| node.store.replicas.judge(&readable, failure))?;
     Ok(Prepared { origin: Origin::Stored(readable), block_length, range, proof })
 }
 

@@ -14,8 +14,8 @@ use doldam_runtime::tasks::run_blocking;
 use tokio::task::JoinError;
 
 use crate::blocks::StoreError;
+use crate::blocks::read::open_replica::OpenReplica;
 use crate::blocks::read::readable::Readable;
-use crate::blocks::store::OpenReplica;
 use crate::buffers::FrameBuffer;
 use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::node::Node;
@@ -48,7 +48,7 @@ impl Caching {
     pub(crate) fn for_repair(node: &Node, replica: &OpenReplica) -> Self {
         // Direct I/O needs another thread, which is not worthwhile for a small replica that may be cached.
         let is_large = replica.length >= LARGE_FRAME_BYTES.min(node.config.direct_io_after.0);
-        let is_direct = node.config.direct_io && is_large && node.store.is_synced(replica.key);
+        let is_direct = node.config.direct_io && is_large && node.store.map.is_synced(replica.key);
         if is_direct { Self::Direct } else { Self::Cached }
     }
 }
@@ -143,7 +143,7 @@ impl<'a> ReadAhead<'a> {
             Ok(frame) => Ok(&self.buffer[frame]),
             Err(cause) => {
                 let failure = self.readable.failed("reading a block", cause);
-                Err(self.node.store.judge(&self.readable, failure))
+                Err(self.node.store.replicas.judge(&self.readable, failure))
             }
         }
     }
@@ -197,8 +197,9 @@ impl<'a> ReadAhead<'a> {
     fn choose_caching(&self, is_long: bool) -> Caching {
         let (config, store) = (&self.node.config, &self.node.store);
         let Readable::Whole(replica) = &self.readable else { return Caching::Cached };
-        let may_bypass = config.direct_io && is_long && store.is_synced(replica.key);
-        let is_repeated = || store.state().read_history.admits(replica.key.block, self.unread.end);
+        let may_bypass = config.direct_io && is_long && store.map.is_synced(replica.key);
+        let is_repeated =
+            || store.map.lock().read_history.admits(replica.key.block, self.unread.end);
         if may_bypass && (self.caching == Caching::IfShort || !is_repeated()) {
             Caching::Direct
         } else {

@@ -188,7 +188,7 @@ async fn receive_block(
 /// Refuses a new block while open blocks and streams use up their share of the file descriptors. Existing blocks can
 /// still be resumed and closed, which frees descriptors.
 pub(crate) fn check_open_files(node: &Node) -> Result<(), Failure> {
-    let (open, limit) = (node.store.state().open.count(), node.limits.open_files);
+    let (open, limit) = (node.store.map.lock().open.count(), node.limits.open_files);
     if open + node.active_streams() <= limit {
         return Ok(());
     }
@@ -383,7 +383,7 @@ impl<'a> Incoming<'a> {
                     // Report a re-replicated block even if downstream datanodes fail. A client's block is not reported,
                     // because the client commits it.
                     let value = digest.chaining_value;
-                    store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
+                    store.reports.event(key, ReplicaEvent::Stored { length, value });
                 }
                 Ok::<_, StoreError>(durable)
             });
@@ -519,8 +519,8 @@ async fn report_again_if_stored(
         return;
     };
     let store = Arc::clone(&node.store);
-    if let Ok(Ok(())) = run_blocking(move || store.verify(key, ordered)).await {
-        node.store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
+    if let Ok(Ok(())) = run_blocking(move || store.replicas.verify(key, ordered)).await {
+        node.store.reports.event(key, ReplicaEvent::Stored { length, value });
     }
 }
 

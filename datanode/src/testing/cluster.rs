@@ -153,7 +153,7 @@ impl TestNode {
     /// Returns the verified length of an abandoned open block, or `None` if the block is still being written or does
     /// not exist.
     pub(crate) fn left(&self, key: ReplicaKey) -> Option<u64> {
-        let state = self.store.state();
+        let state = self.store.map.lock();
         let mut left = state.open.without_writer();
         left.find(|(found, _)| *found == key).map(|(_, file)| file.length())
     }

@@ -66,7 +66,7 @@ pub(crate) fn take_over(
     key: ReplicaKey,
     content: &[u8],
 ) -> Result<(PartialReplica, BlockTree), StoreError> {
-    store.take_over(store.begin_take_over(key)?, start(content))
+    store.take_over(store.map.begin_take_over(key)?, start(content))
 }
 
 /// Resumes a block after its first `there` bytes, writes the rest of `content`, and finalizes the replica.
@@ -79,7 +79,7 @@ pub(crate) fn append(store: &Arc<BlockStore>, key: ReplicaKey, content: &[u8], t
 }
 
 pub(crate) fn read(store: &BlockStore, key: ReplicaKey, length: usize) -> Vec<u8> {
-    let readable = store.open_to_read(key, length as u64).unwrap();
+    let readable = store.replicas.open_to_read(key, length as u64).unwrap();
     let mut content = vec![0; length];
     readable.data().read_exact_at(&mut content, 0).unwrap();
     let groups = readable.proof(length as u64, 0..groups_of(length as u64)).unwrap();
@@ -89,7 +89,7 @@ pub(crate) fn read(store: &BlockStore, key: ReplicaKey, length: usize) -> Vec<u8
 }
 
 pub(crate) fn events(store: &BlockStore) -> Vec<(ReplicaKey, ReplicaEvent)> {
-    store.pending_reports().take(Duration::ZERO, 100).events
+    store.reports.take(Duration::ZERO, 100).events
 }
 
 pub(crate) fn recover_order(generation: u64) -> RecoverOrder {
@@ -115,7 +115,7 @@ pub(crate) fn recover_from(
     shown: Option<&[u8]>,
     floor: Option<&[u8]>,
 ) -> Result<Recovered, StoreError> {
-    let take = store.begin_recovery(key(generation)).unwrap();
+    let take = store.map.begin_recovery(key(generation)).unwrap();
     let start = |content: &[u8]| BlockStart {
         length: content.len() as u64,
         chaining_value: tree_of(0, content).1.chaining_value,
@@ -139,7 +139,7 @@ pub(crate) fn finish(
     generation: u64,
     content: &[u8],
 ) -> Result<(), StoreError> {
-    store.finish(store.begin_take_over(key(generation))?, finish_order(generation, content))
+    store.finish(store.map.begin_take_over(key(generation))?, finish_order(generation, content))
 }
 
 /// The ways in which a crash can lose unsynced directory entries and file contents.

@@ -20,13 +20,16 @@ pub(crate) async fn compact_packs(node: Arc<Node>) -> Result<(), Infallible> {
 }
 
 async fn compact_volume(node: Arc<Node>, volume: Arc<Volume>) {
+    let storage = node.store.disks.storage(volume.index());
+    let packs = &storage.packs;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        volume.plan_reclaiming();
-        while let Some((pack, step)) = volume.pack_to_reclaim().filter(|_| volume.takes_blocks()) {
-            let (store, volume) = (Arc::clone(&node.store), Arc::clone(&volume));
+        packs.plan_reclaiming();
+        while let Some((pack, step)) = packs.to_reclaim().filter(|_| volume.takes_blocks()) {
+            let replicas = Arc::clone(&node.store.replicas);
+            let storage = Arc::clone(storage);
             // A panic is logged where it happens.
-            let Ok(reclaimed) = run_blocking(move || store.reclaim(&volume, &pack, step)).await
+            let Ok(reclaimed) = run_blocking(move || replicas.reclaim(&storage, &pack, step)).await
             else {
                 break;
             };

@@ -47,7 +47,7 @@ pub(crate) async fn add(
     let cluster = node.membership.cluster().ok_or("the datanode has not joined a cluster yet")?;
     let identity = DirectoryIdentity { node: node.membership.uuid, cluster: Some(cluster) };
     let volume = change(node, move |node| {
-        node.store.add_volume(path, origin, &identity, &node.config, &node.seams)
+        node.store.disks.add_volume(path, origin, &identity, &node.config, &node.seams)
     })
     .await?;
     info!(directory = %volume.layout().root().display(), "a data directory is in service");
@@ -56,7 +56,7 @@ pub(crate) async fn add(
 
 /// Starts to drain the directory `path`.
 pub(crate) async fn drain(node: &Arc<Node>, path: PathBuf) -> Result<Arc<Volume>, String> {
-    let volume = change(node, move |node| node.store.begin_drain(&path)).await?;
+    let volume = change(node, move |node| node.store.disks.begin_drain(&path)).await?;
     info!(directory = %volume.layout().root().display(), "draining a data directory");
     Ok(volume)
 }
@@ -89,9 +89,9 @@ async fn drain_volume(node: Arc<Node>, volume: Arc<Volume>) {
 /// Moves every replica that can be moved, and releases the directory if that empties it.
 async fn pass(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<Obstacle, String> {
     let (mut after, mut corrupt) = (None, Vec::new());
-    let is_empty = || node.store.state().inventory.count_in(volume.index()) == 0;
+    let is_empty = || node.store.map.lock().inventory.count_in(volume.index()) == 0;
     while volume.is_draining() && !is_empty() {
-        let mut slice = node.store.state().inventory.slice_after(after, SLICE.get());
+        let mut slice = node.store.map.lock().inventory.slice_after(after, SLICE.get());
         let Some((last, _)) = slice.last() else { break };
         after = Some(*last);
         slice.retain(|(_, replica)| replica.volume == volume.index());
@@ -109,7 +109,7 @@ async fn pass(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<Obstacle, String
             let store = Arc::clone(&node.store);
             let batch = batch.to_vec();
             let began = node.seams.clock.now();
-            let moved = run_blocking(move || store.relocate(&batch))
+            let moved = run_blocking(move || store.replicas.relocate(&batch))
                 .await
                 .map_err(|panicked| panicked.to_string())?;
             let bytes = moved.map_err(|failure| {
@@ -138,7 +138,7 @@ async fn pass(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<Obstacle, String
     if let (1.., why) = volume.denial() {
         return Ok(Obstacle { why, blocks: Vec::new() });
     }
-    let open: Vec<_> = node.store.state().open_in(volume).take(BLOCKS_NAMED_MAX).collect();
+    let open: Vec<_> = node.store.map.lock().open_in(volume).take(BLOCKS_NAMED_MAX).collect();
     if !open.is_empty() {
         return Ok(Obstacle { why: "blocks are being written".to_owned(), blocks: open });
     }

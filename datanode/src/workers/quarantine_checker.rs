@@ -1,5 +1,5 @@
-//! Runs the [recheck](crate::blocks::replicas::quarantine) of quarantined replicas: soon after they are quarantined, and then
-//! hourly. It also tries inaccessible replicas again.
+//! Runs the [recheck](crate::blocks::replicas::quarantine) of quarantined replicas: soon after they are
+//! quarantined, and then hourly. It also tries inaccessible replicas again.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,22 +24,22 @@ pub(crate) async fn check_quarantine(node: Arc<Node>) -> Result<(), Infallible> 
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let now = node.seams.clock.now();
-            let due = node.store.to_recheck(BATCH.get());
+            let due = node.store.map.to_recheck(BATCH.get());
             // A new round starts only after the last one has reached every replica.
             if now >= repeat_at && due.is_empty() {
-                node.store.forget_rechecks();
+                node.store.map.forget_rechecks();
                 repeat_at = now + REPEAT_INTERVAL;
             }
             for key in due {
                 let store = Arc::clone(&node.store);
                 // A panic is logged where it happens, and the replica stays in quarantine.
-                _ = run_blocking(move || store.recheck(key)).await;
+                _ = run_blocking(move || store.replicas.recheck(key)).await;
             }
-            for volume in node.store.volumes().into_iter().filter(|it| !it.has_failed()) {
+            for volume in node.store.disks.volumes().into_iter().filter(|it| !it.has_failed()) {
                 for key in volume.denied_to_retry(BATCH.get()) {
                     let store = Arc::clone(&node.store);
                     let volume = Arc::clone(volume);
-                    _ = run_blocking(move || store.retry_denied(&volume, key)).await;
+                    _ = run_blocking(move || store.replicas.retry_denied(&volume, key)).await;
                 }
             }
         }

@@ -114,10 +114,11 @@ impl Scrubber {
     /// Verifies one replica at the configured rate.
     async fn verify_slowly(&self, key: ReplicaKey) -> Verified {
         let store = Arc::clone(&self.node.store);
-        let is_direct = self.node.config.direct_io && store.is_synced(key);
+        let is_direct = self.node.config.direct_io && store.map.is_synced(key);
         let access = if is_direct { Access::Direct } else { Access::Fresh };
-        let begin =
-            move || Ok(Verification::begin(store.open_with(key, access)?, None)?.direct(is_direct));
+        let begin = move || {
+            Ok(Verification::begin(store.replicas.open_with(key, access)?, None)?.direct(is_direct))
+        };
         // An unresponsive disk must not prevent the server from stopping.
         let stopping = || self.node.stopping.cancelled();
         let begun = tokio::select! {
@@ -162,7 +163,7 @@ impl Scrubber {
 
     /// Handles a failed verification: counts a corrupt replica, and logs unexpected errors.
     fn judge(&self, key: ReplicaKey, failure: StoreError, bytes: u64) -> Verified {
-        match self.node.store.note_read_error(key, failure) {
+        match self.node.store.replicas.note_read_error(key, failure) {
             StoreError::Damaged { .. } => self.node.metrics.scrub_found_bad(),
             // The replica was deleted, or quarantined by another task, after the scrubber selected it.
             StoreError::NotFound { .. }
@@ -225,7 +226,7 @@ fn next_good(
     volume: VolumeIndex,
     mut after: Option<ReplicaKey>,
 ) -> Option<ReplicaKey> {
-    let state = store.state();
+    let state = store.map.lock();
     loop {
         let (key, replica) = state.inventory.next_after(after)?;
         if replica.volume == volume && replica.is_good() {

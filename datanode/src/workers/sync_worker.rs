@@ -36,7 +36,7 @@ pub(crate) async fn sync_all_deferred(node: Arc<Node>) -> Result<(), Infallible>
     loop {
         tokio::select! {
             biased;
-            () = node.store.deferred_syncs().arrived() => {}
+            () = node.store.deferred_syncs.arrived() => {}
             () = node.stopping.cancelled() => {}
         }
         // Wait so that more replicas can join the batch. A replica waits no longer than this for the next round.
@@ -58,11 +58,11 @@ pub(crate) async fn sync_all_deferred(node: Arc<Node>) -> Result<(), Infallible>
 impl SyncWorker {
     /// Starts a sync batch in each data directory, except in those whose previous batch is still running.
     async fn begin(&mut self) {
-        for (index, batch) in self.store.take_deferred(REWRITE_BATCH_BYTES) {
+        for (index, batch) in self.store.deferred_syncs.take_deferred(REWRITE_BATCH_BYTES) {
             if let Some(running) = self.running.remove(&index) {
                 if !running.is_finished() {
                     self.running.insert(index, running);
-                    self.store.deferred_syncs().put_back(batch);
+                    self.store.deferred_syncs.put_back(batch);
                     continue;
                 }
                 end(running).await;
@@ -75,7 +75,7 @@ impl SyncWorker {
     /// Waits for the running batches, except those on unresponsive disks.
     async fn finish(&mut self) {
         for (index, running) in std::mem::take(&mut self.running) {
-            if running.is_finished() || !self.store.volume(index).is_unresponsive() {
+            if running.is_finished() || !self.store.disks.volume(index).is_unresponsive() {
                 end(running).await;
             }
         }
@@ -94,7 +94,7 @@ async fn sync(
     while !batch.is_empty() {
         let rest = batch.split_off(part_length.min(batch.len()));
         let (part, store) = (std::mem::replace(&mut batch, rest), Arc::clone(&store));
-        parts.push(run_blocking(move || store.sync_part(part)));
+        parts.push(run_blocking(move || store.deferred_syncs.sync_part(part)));
     }
     let (mut synced, mut is_sound) = (Vec::new(), true);
     for part in parts {
@@ -103,7 +103,7 @@ async fn sync(
             Err(_panicked) => is_sound = false,
         }
     }
-    run_blocking(move || store.confirm(index, synced)).await.is_ok() && is_sound
+    run_blocking(move || store.deferred_syncs.confirm(index, synced)).await.is_ok() && is_sound
 }
 
 async fn end(batch: JoinHandle<bool>) {
@@ -129,7 +129,7 @@ mod tests {
         let busy = store.begin_write(key(9), 0, 10).unwrap(); // Sends the next block to the second directory.
         store_block(&store, key(2), &bytes(10), false);
         drop(busy);
-        let state = |block| store.state().inventory.get(key(block)).unwrap();
+        let state = |block| store.map.lock().inventory.get(key(block)).unwrap();
         assert_eq!([1, 2].map(|block| state(block).volume.0), [0, 1]);
 
         disk.hold_syncs_below(one.path());
@@ -140,9 +140,9 @@ mod tests {
         assert_eq!(state(2).state, ReplicaState::Final);
         assert_eq!(state(1).state, ReplicaState::Unsynced);
         // A sync that is queued for the blocked directory meanwhile is not lost.
-        store.deferred_syncs().push(key(1), false);
+        store.deferred_syncs.push(key(1), false);
         syncer.begin().await;
-        assert_eq!(store.take_deferred(0).len(), 1);
+        assert_eq!(store.deferred_syncs.take_deferred(0).len(), 1);
         disk.release();
         syncer.finish().await;
         assert_eq!(state(1).state, ReplicaState::Final);

@@ -5,8 +5,8 @@
 //! bounded time. Each directory has one check at a time on a blocking thread. A check that never returns costs that
 //! thread, and the directory is marked as failed after a timeout.
 //!
-//! The replicas of a failed directory are [withdrawn](crate::blocks::replicas::withdrawal) from block reports. Those that no
-//! other node seems to hold are later verified and reported again.
+//! The replicas of a failed directory are [withdrawn](crate::blocks::replicas::withdrawal) from block reports.
+//! Those that no other node seems to hold are later verified and reported again.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Watch {
         let mut let_go = GracePeriod::default();
         loop {
             let (now, heard) = (self.node.seams.clock.now(), self.node.membership.is_connected());
-            let left = self.node.store.state().inventory.withdrawn_count();
+            let left = self.node.store.map.lock().inventory.withdrawn_count();
             if let_go.is_over(now, heard, left) {
                 break;
             }
@@ -79,11 +79,12 @@ impl Watch {
         let (volume, uuid) = (Arc::clone(&self.volume), self.node.membership.uuid);
         let store = Arc::clone(&self.node.store);
         let question = move || {
-            store.expire_partial_copies(volume.index(), now);
+            store.partial_copies.expire(volume.index(), now);
             volume.space();
             if is_due {
-                volume.check(uuid);
-                volume.keep_spare();
+                let storage = store.disks.storage(volume.index());
+                storage.check(uuid);
+                storage.packs.keep_spare();
             }
         };
         if is_due {
@@ -113,11 +114,11 @@ impl Watch {
 
     async fn withdraw_replicas(&self) {
         let (store, index) = (Arc::clone(&self.node.store), self.volume.index());
-        let taken_out = run_blocking(move || store.withdraw_replicas(index)).await;
+        let taken_out = run_blocking(move || store.map.withdraw_replicas(index)).await;
         let replicas = taken_out.unwrap_or_default();
         let directory = self.volume.layout().root().display();
         warn!(%directory, replicas, "its replicas are unavailable; the namenode re-replicates them");
-        if self.node.store.volumes().iter().all(|volume| volume.has_failed()) {
+        if self.node.store.disks.volumes().iter().all(|volume| volume.has_failed()) {
             error!("every data directory has failed: this datanode accepts no blocks");
         }
     }
@@ -146,8 +147,8 @@ impl Watch {
         while unreadable < UNREADABLE_MAX {
             let (store, index) = (Arc::clone(&self.node.store), self.volume.index());
             let question = move || {
-                let key = store.next_withdrawn(index, after)?;
-                Some((key, store.restore_withdrawn(key)))
+                let key = store.map.next_withdrawn(index, after)?;
+                Some((key, store.replicas.restore_withdrawn(key)))
             };
             match self.ask(timeout, question).await {
                 Ok(Some((_, Err(cause)))) if cause.is_transient() => {
@@ -158,7 +159,7 @@ impl Watch {
                     match outcome {
                         Ok(()) => (vouched, unreadable) = (vouched + 1, 0),
                         Err(StoreError::Damaged { .. }) => {
-                            let replica = self.node.store.state().inventory.get(key);
+                            let replica = self.node.store.map.lock().inventory.get(key);
                             let pack = replica.and_then(|it| it.packed).map(|slot| slot.pack);
                             unreadable += u32::from(pack.is_none() || pack != damaged_pack);
                             damaged_pack = pack;

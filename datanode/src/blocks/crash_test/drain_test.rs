@@ -5,23 +5,23 @@ use super::*;
 /// Returns a world whose durable replicas are all in its first directory.
 fn filled() -> World {
     let world = world(2);
-    world.store.volumes()[1].set_draining(true).unwrap();
+    world.store.disks.volumes()[1].set_draining(true).unwrap();
     move_from(&world.store, 1);
-    world.store.volumes()[1].set_draining(false).unwrap();
+    world.store.disks.volumes()[1].set_draining(false).unwrap();
     world.disk.strike_below(world.root.path());
     world
 }
 
 fn move_from(store: &Arc<BlockStore>, index: u16) {
     let held: Vec<_> = replicas(store).into_iter().filter(|(_, it)| it.volume.0 == index).collect();
-    _ = store.relocate(&held);
+    _ = store.replicas.relocate(&held);
 }
 
 fn drain(world: &World) {
-    if world.store.begin_drain(&dirs(world.root.path())[0]).is_ok() {
+    if world.store.disks.begin_drain(&dirs(world.root.path())[0]).is_ok() {
         move_from(&world.store, 0);
         // The deletions reach the source's disk as early as they can.
-        let source = world.store.volumes()[0];
+        let source = world.store.disks.volumes()[0];
         for dir in source.layout().directories() {
             _ = source.disk().sync_dir(&dir);
         }
@@ -31,7 +31,7 @@ fn drain(world: &World) {
 /// Drains without faults. Returns the number of disk operations, and how many of them modify a disk.
 fn count() -> (u64, u64) {
     let world = filled();
-    let places = || [HELD, PACKED].map(|block| world.store.find(key(block)).unwrap().volume.0);
+    let places = || [HELD, PACKED].map(|block| world.store.map.find(key(block)).unwrap().volume.0);
     let before = (world.disk.operations(), world.disk.changes(), places());
     drain(&world);
     assert_eq!((before.2, places()), ([0, 0], [1, 1]));

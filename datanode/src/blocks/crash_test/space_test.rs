@@ -15,23 +15,26 @@ pub(super) const FREEING_WHEN_FULL: Scenario =
 
 /// Deletes the first two of three records in one batch, so that their pack gets a hole and is then compacted.
 fn free_space(store: &Arc<BlockStore>, promises: &mut Guarantees, available: u64) {
-    let volume = store.volumes()[0];
+    let volume = store.disks.volumes()[0];
     let record = |block| {
         let data = content(block);
         let hash = tree_of(0, &data).1.chaining_value;
         let header = Header { key: key(block), length: data.len() as u32, file_offset: 0, hash };
         Record { header, data }
     };
-    let Ok(slots) = volume.pack(WIDE.map(record).into()) else { return };
+    let Ok(slots) = store.disks.storage(volume.index()).packs.append(WIDE.map(record).into())
+    else {
+        return;
+    };
     for (block, slot) in WIDE.into_iter().zip(slots) {
         let state = ReplicaState::Final;
         let replica = Replica { length: block, volume: volume.index(), state, packed: Some(slot) };
-        store.state().inventory.insert(key(block), replica);
+        store.map.lock().inventory.insert(key(block), replica);
     }
     promises.durable.insert(WIDE[2]);
     promises.disk.set_available(available);
     for block in &WIDE[..2] {
-        _ = store.drop_replica(key(*block));
+        _ = store.replicas.drop_replica(key(*block));
     }
     reclaim_all(store);
     promises.disk.set_available(1 << 39);
@@ -42,7 +45,7 @@ fn free_space(store: &Arc<BlockStore>, promises: &mut Guarantees, available: u64
 pub(super) const DISCARDED_APPEND: Scenario = Scenario {
     run: |store, promises| {
         append_to(store, HELD);
-        _ = store.drop_replica(ReplicaKey::new(HELD, 2));
+        _ = store.replicas.drop_replica(ReplicaKey::new(HELD, 2));
         allow_quarantine(store, promises, &[HELD]);
     },
 };

@@ -59,13 +59,13 @@ fn a_replica_finalized_after_a_failed_sync_and_a_restart_survives_a_power_failur
     for at in 0..count {
         let World { root, disk, store, mut promises } = world(1);
         disk.plan(Fault::Once { at, errno: EIO });
-        store.sync_all_deferred();
+        store.deferred_syncs.sync_all_deferred();
         disk.heal();
         drop(store);
         let store = start(Arc::new(disk.clone()), root.path()).unwrap();
-        store.sync_all_deferred();
+        store.deferred_syncs.sync_all_deferred();
         let when = format!("error at {at} of {count} of a late sync");
-        let held = store.find(key(UNSYNCED)).unwrap();
+        let held = store.map.find(key(UNSYNCED)).unwrap();
         assert_eq!(held.state, ReplicaState::Final, "{when}");
         promises.durable.insert(UNSYNCED);
         drop(store);
@@ -86,7 +86,9 @@ fn a_record_that_is_served_after_a_failed_sync_and_a_start_survives_a_loss_of_po
         disk.heal();
         drop(store);
         let store = start(Arc::new(disk.clone()), root.path()).unwrap();
-        promises.durable.extend((NEW_SMALL..NEW_SMALL + 2).filter(|it| store.is_synced(key(*it))));
+        promises
+            .durable
+            .extend((NEW_SMALL..NEW_SMALL + 2).filter(|it| store.map.is_synced(key(*it))));
         drop(store);
         let (names, bytes) = LOSSES[4];
         disk.lose_power(names, bytes).unwrap();
@@ -104,7 +106,7 @@ fn a_crash_in_the_deferred_sync_of_replicas_found_at_startup_loses_no_durable_da
         if let Some(fault) = fault {
             disk.plan(fault);
         }
-        store.sync_all_deferred();
+        store.deferred_syncs.sync_all_deferred();
         let count = disk.changes() - before;
         (root, disk, promises, count)
     };
@@ -152,7 +154,7 @@ fn data_directories_open_after_a_crash_at_any_step_of_formatting() {
                 panic!("crash at {at}, {names:?} {bytes:?}: {}: {cause}", path.display())
             });
             assert!(adopted.is_none_or(|before| before == identity), "another node: {at}");
-            assert!(volumes.iter().all(|volume| scan(volume).is_ok()));
+            assert!(volumes.iter().all(|volume| scan(&Storage::of(volume)).is_ok()));
         }
     }
 }
@@ -161,7 +163,7 @@ fn data_directories_open_after_a_crash_at_any_step_of_formatting() {
 fn a_crash_anywhere_in_a_start_keeps_the_bytes_of_a_record_with_a_damaged_header() {
     let run = |fault: Option<Fault>| {
         let World { root, store, .. } = world(1);
-        let layout = store.volumes()[0].layout().clone();
+        let layout = store.disks.volumes()[0].layout().clone();
         drop(store);
         let pack = std::fs::read_dir(layout.packs()).unwrap().next().unwrap().unwrap().path();
         flip_bit(&pack, 79, 0).unwrap();

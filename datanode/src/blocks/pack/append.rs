@@ -16,9 +16,8 @@ use doldam_runtime::planted::{Bug, is_planted};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::{debug, error};
 
-use super::Pack;
 use super::format::{Entry, HEADER_BYTES, Header, PackFile, PackName, record_bytes};
-use crate::blocks::volume::Volume;
+use super::{Pack, Packs};
 use crate::blocks::write::partial::create_replacing;
 use crate::blocks::{StoreError, migrate};
 use crate::config::PACK_BYTES_MAX;
@@ -107,17 +106,17 @@ impl Drop for Turn<'_> {
     }
 }
 
-impl Volume {
+impl Packs {
     /// Appends `records` to the open pack and syncs it. Returns their slots. Performs blocking I/O.
     ///
     /// # Errors
     ///
     /// Fails if the disk is full or returns an error.
-    pub(crate) fn pack(&self, records: Vec<Record>) -> Result<Vec<PackSlot>, StoreError> {
+    pub(crate) fn append(&self, records: Vec<Record>) -> Result<Vec<PackSlot>, StoreError> {
         if records.is_empty() {
             return Ok(Vec::new());
         }
-        let mut queue = self.packs().appender.queue.lock();
+        let mut queue = self.appender.queue.lock();
         let (batch, first) = (Arc::clone(&queue.next), queue.records.len());
         let own = first..first + records.len();
         queue.records.extend(records);
@@ -140,13 +139,13 @@ impl Volume {
                 io::Error::from_raw_os_error,
             ),
         };
-        let failure = StoreError::disk(self.layout().packs(), "writing a pack")(cause);
-        self.note_error(&failure);
+        let failure = StoreError::disk(self.volume.layout().packs(), "writing a pack")(cause);
+        self.volume.note_error(&failure);
         Err(failure)
     }
 
     fn write_batch(&self, records: &[Record]) -> Outcome {
-        let mut open = self.packs().appender.open.lock();
+        let mut open = self.appender.open.lock();
         if let Some(pack) = open.take() {
             if !pack.has_last_record() {
                 self.abandon(&pack);
@@ -166,8 +165,7 @@ impl Volume {
         records: &[Record],
         open: &mut Option<OpenPack>,
     ) -> io::Result<Option<Vec<PackSlot>>> {
-        let packs = self.packs();
-        let size = packs.table.lock().size.map_or(PACK_BYTES_MAX, NonZeroU32::get);
+        let size = self.table.lock().size.map_or(PACK_BYTES_MAX, NonZeroU32::get);
         let start = pack.end().next_multiple_of(ALIGNMENT as u32);
         let live: u32 = records.iter().map(|record| record_bytes(record.header.length)).sum();
         let mut bytes = Vec::with_capacity(live as usize);
@@ -177,7 +175,7 @@ impl Volume {
         let (entries, end): (Vec<Entry>, _) = (records.iter().map(put).collect(), start + live);
         assert_eq!(bytes.len(), live as usize, "a batch has the size that is accounted for it");
         let written = pack.file.write_all_at(&bytes, start.into()).and_then(|()| {
-            if end > pack.zeroed_to && end < size && !packs.pressure().is_full() {
+            if end > pack.zeroed_to && end < size && !self.pressure().is_full() {
                 pack.zeroed_to = end.next_multiple_of(ZEROED_STEP_BYTES).min(size);
                 match pack.file.preallocate_zeroed(pack.zeroed_to.into()) {
                     Err(cause) if !crate::blocks::is_full(&cause) => return Err(cause),
@@ -186,7 +184,7 @@ impl Volume {
             }
             if is_planted(Bug::AckBeforeSync) { Ok(()) } else { pack.file.sync_data() }
         });
-        let path = self.pack_path(&pack.name, PackFile::Records);
+        let path = self.path(&pack.name, PackFile::Records);
         let is_stored =
             written.and_then(|()| Ok(pack.file.is_at(&path)? && pack.file.len()? >= end.into()));
         if !is_stored.inspect_err(|_| self.seal(&pack))? {
@@ -194,7 +192,7 @@ impl Volume {
             return Ok(None);
         }
         let number = pack.name.number;
-        packs.update(number, |usage| {
+        self.update(number, |usage| {
             assert!(usage.is_open, "pack {number} takes records only until it is sealed");
             assert_eq!(usage.end, pack.end(), "the usage of pack {number} ends at its last record");
             usage.end = end;
@@ -215,27 +213,27 @@ impl Volume {
     }
 
     fn create_pack(&self) -> io::Result<OpenPack> {
-        migrate::allow_packs(self)?;
+        migrate::allow_packs(&self.volume)?;
         let name = {
-            let mut table = self.packs().table.lock();
+            let mut table = self.table.lock();
             let number = table.last_number.checked_add(1).and_then(NonZeroU32::new);
             let number = number.ok_or(io::ErrorKind::StorageFull)?;
             table.last_number = number.get();
             PackName { number, salt: table.salt }
         };
         let file =
-            self.disk().open(&self.pack_path(&name, PackFile::Records), OpenMode::CreateNew)?;
-        let named = self.disk().sync_dir(&self.layout().packs());
+            self.volume.disk().open(&self.path(&name, PackFile::Records), OpenMode::CreateNew)?;
+        let named = self.volume.disk().sync_dir(&self.volume.layout().packs());
         // After a failure, the empty pack is registered as sealed, so that it gets deleted.
         let usage = PackUsage { is_open: named.is_ok(), ..PackUsage::default() };
-        self.packs().table.lock().packs.insert(name.number, Pack::new(name, usage));
+        self.table.lock().packs.insert(name.number, Pack::new(name, usage));
         self.keep_spare();
         named.map(|()| OpenPack { name, file, entries: Vec::new(), zeroed_to: 0 })
     }
 
     /// Seals the pack `number` if it is the open one.
     pub(super) fn seal_open_pack(&self, number: NonZeroU32) {
-        let mut open = self.packs().appender.open.lock();
+        let mut open = self.appender.open.lock();
         if let Some(pack) = open.take_if(|pack| pack.name.number == number) {
             self.seal(&pack);
         }
@@ -247,22 +245,22 @@ impl Volume {
             debug!(pack = %pack.name, %cause, "cannot truncate a pack");
         }
         self.write_index(&pack.name, &pack.entries);
-        self.packs().update(pack.name.number, |usage| usage.is_open = false);
+        self.update(pack.name.number, |usage| usage.is_open = false);
     }
 
     /// Stops using a pack that has changed behind the datanode's back. Its index tells a restart what it should have.
     fn abandon(&self, pack: &OpenPack) {
-        let path = self.pack_path(&pack.name, PackFile::Records);
+        let path = self.path(&pack.name, PackFile::Records);
         error!(path = %path.display(), "the open pack was removed, shortened, replaced or damaged");
         self.write_index(&pack.name, &pack.entries);
-        self.packs().update(pack.name.number, |usage| usage.is_open = false);
-        self.packs().suspect(pack.name.number);
+        self.update(pack.name.number, |usage| usage.is_open = false);
+        self.suspect(pack.name.number);
     }
 
     /// Writes the index of a pack, whose `entries` must be synced. The index needs no sync, because a pack without a
     /// valid index is scanned.
     pub(super) fn write_index(&self, name: &PackName, entries: &[Entry]) {
-        let created = create_replacing(self, &self.pack_path(name, PackFile::Index));
+        let created = create_replacing(&self.volume, &self.path(name, PackFile::Index));
         if let Err(cause) = created.and_then(|it| it.write_all_at(&name.encode_index(entries), 0)) {
             debug!(pack = %name, %cause, "cannot write the index of a pack");
         }

@@ -12,13 +12,15 @@ use std::io;
 use doldam_runtime::disk::{OpenMode, create_dir_durably, write_file_durably};
 use tracing::warn;
 
-use super::Pack;
 use super::append::Record;
 use super::format::{Entry, HEADER_BYTES, Mark, PackFile, PackName, record_bytes};
+use super::{Pack, Packs};
 use crate::blocks::StoreError;
+use crate::blocks::files::ReplicaFiles;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::format::sidecar::Sidecar;
-use crate::blocks::startup::{Scan, remove_duplicate};
+use crate::blocks::startup::Scan;
+use crate::blocks::storage::Storage;
 use crate::blocks::volume::Volume;
 use crate::blocks::write::partial::remove_unfinished;
 use crate::engine::pack_plan::{FilesState, PackUsage, RecordState, choose_copy};
@@ -28,6 +30,8 @@ use crate::engine::startup_plan::Place;
 /// The packed replicas of a data directory, while start-up collects them.
 pub(crate) struct Loader<'a> {
     volume: &'a Volume,
+    files: &'a ReplicaFiles,
+    packs: &'a Packs,
     /// Every record that is not deleted.
     found: Vec<(ReplicaKey, Replica)>,
     /// The records that may exist only in the page cache.
@@ -44,15 +48,18 @@ impl<'a> Loader<'a> {
     /// # Errors
     ///
     /// Fails if the packs cannot be listed or opened.
-    pub(crate) fn load(volume: &'a Volume, scan: &mut Scan) -> io::Result<Self> {
+    pub(crate) fn load(storage: &'a Storage, scan: &mut Scan) -> io::Result<Self> {
+        let Storage { volume, files, packs, .. } = storage;
         let mut loader = Self {
             volume,
+            files,
+            packs,
             found: Vec::new(),
             doubtful: BTreeSet::new(),
             damaged: BTreeSet::new(),
             gone: BTreeSet::new(),
         };
-        for (name, bytes) in register_packs(volume, scan)? {
+        for (name, bytes) in register_packs(packs, scan)? {
             loader.load_pack(&name, bytes)?;
         }
         Ok(loader)
@@ -61,7 +68,7 @@ impl<'a> Loader<'a> {
     /// Packs `records`, and adds them to the replicas. Returns false if the disk does not accept them.
     pub(crate) fn pack(&mut self, records: Vec<Record>) -> bool {
         let blocks: Vec<_> = records.iter().map(|it| (it.header.key, it.header.length)).collect();
-        match self.volume.pack(records) {
+        match self.packs.append(records) {
             Ok(slots) => {
                 for ((key, length), slot) in blocks.into_iter().zip(slots) {
                     self.add(key, length, slot, ReplicaState::Final);
@@ -84,9 +91,10 @@ impl<'a> Loader<'a> {
 
     /// Loads a pack whose `.pack` file has the length `bytes`, or is missing.
     fn load_pack(&mut self, name: &PackName, bytes: Option<u64>) -> io::Result<()> {
-        let (volume, pack) = (self.volume, name.number);
-        let mut marks = name.decode_marks(&volume.read_beside(name, PackFile::Marks)?);
-        let entries = match name.decode_index(&volume.read_beside(name, PackFile::Index)?) {
+        let packs = self.packs;
+        let pack = name.number;
+        let mut marks = name.decode_marks(&packs.read_beside(name, PackFile::Marks)?);
+        let entries = match name.decode_index(&packs.read_beside(name, PackFile::Index)?) {
             Some(entries) => {
                 self.compare(name, bytes.unwrap_or(0), &entries, &mut marks)?;
                 entries
@@ -106,7 +114,7 @@ impl<'a> Loader<'a> {
         }
         let end = entries.last().map_or(0, Entry::end);
         let deleted = entries.iter().map(|it| record_bytes(it.length)).sum::<u32>() - live;
-        volume.packs().update(pack, |usage| *usage = PackUsage { end, live, deleted, ..*usage });
+        packs.update(pack, |usage| *usage = PackUsage { end, live, deleted, ..*usage });
         Ok(())
     }
 
@@ -128,7 +136,7 @@ impl<'a> Loader<'a> {
                 self.gone.insert(slot);
             } else if mark != Mark::Live {
                 continue;
-            } else if self.volume.intact_record(name.number, *entry).map_err(cause_of)?.is_none() {
+            } else if self.packs.intact_record(name.number, *entry).map_err(cause_of)?.is_none() {
                 is_in_doubt = true;
             } else if !is_in_doubt {
                 break;
@@ -148,9 +156,10 @@ impl<'a> Loader<'a> {
         name: &PackName,
         marks: &mut BTreeMap<u32, Mark>,
     ) -> io::Result<Vec<Entry>> {
-        let (volume, pack) = (self.volume, name.number);
-        let path = volume.pack_path(name, PackFile::Records);
-        let (bytes, is_whole) = volume.read_pack(name)?;
+        let Self { volume, packs, .. } = *self;
+        let pack = name.number;
+        let path = packs.path(name, PackFile::Records);
+        let (bytes, is_whole) = packs.read_pack(name)?;
         let scanned = name.scan(&bytes);
         let unclaimed = scanned.unclaimed(&bytes);
         let last_batch = scanned.last_batch;
@@ -185,7 +194,7 @@ impl<'a> Loader<'a> {
         if is_copied {
             entries.retain(|entry| intact.binary_search(&entry.offset).is_err());
             // The marks matter only if the index is lost.
-            _ = volume.write_marks(&volume.packs().marking.lock(), pack, &intact, Mark::Deleted);
+            _ = packs.write_marks(&packs.marking.lock(), pack, &intact, Mark::Deleted);
         } else {
             self.doubtful.extend(intact.into_iter().map(|offset| PackSlot { pack, offset }));
             // This is enough unless a sync has failed.
@@ -194,7 +203,7 @@ impl<'a> Loader<'a> {
         if is_copied && is_accounted {
             self.seal(name, &entries);
         }
-        volume.packs().update(pack, |usage| usage.is_kept = !is_accounted);
+        packs.update(pack, |usage| usage.is_kept = !is_accounted);
         Ok(entries)
     }
 
@@ -213,16 +222,16 @@ impl<'a> Loader<'a> {
     }
 
     fn seal(&self, name: &PackName, entries: &[Entry]) {
-        let volume = self.volume;
+        let Self { volume, packs, .. } = *self;
         let torn = self.damaged.iter().filter(|slot| slot.pack == name.number);
         let torn: Vec<u32> = torn.map(|slot| slot.offset).collect();
-        let marking = volume.packs().marking.lock();
-        if volume.write_marks(&marking, name.number, &torn, Mark::Quarantined).is_err() {
+        let marking = packs.marking.lock();
+        if packs.write_marks(&marking, name.number, &torn, Mark::Quarantined).is_err() {
             return;
         }
-        volume.write_index(name, entries);
+        packs.write_index(name, entries);
         let end = entries.last().map_or(0, Entry::end);
-        let path = volume.pack_path(name, PackFile::Records);
+        let path = packs.path(name, PackFile::Records);
         // A failure wastes only the space after the records.
         _ = volume.disk().open(&path, OpenMode::Write).and_then(|it| it.set_len(end.into()));
     }
@@ -267,12 +276,13 @@ impl<'a> Loader<'a> {
         copies: &[(ReplicaKey, Replica)],
         files: Option<Replica>,
     ) -> Result<Option<Replica>, StoreError> {
-        let (volume, key) = (self.volume, copies[0].0);
+        let Self { volume, packs, .. } = *self;
+        let key = copies[0].0;
         let slots: Vec<_> = copies.iter().filter_map(|(_, it)| Some((it.packed?, *it))).collect();
         let (mut states, mut hashes) = (Vec::new(), Vec::new());
         for (slot, replica) in &slots {
             let entry = Entry { key, offset: slot.offset, length: replica.length as u32 };
-            let record = volume.intact_record(slot.pack, entry)?.filter(|_| replica.is_good());
+            let record = packs.intact_record(slot.pack, entry)?.filter(|_| replica.is_good());
             states.push(match record {
                 None if self.gone.contains(slot) => RecordState::Gone,
                 None => RecordState::Bad,
@@ -294,7 +304,7 @@ impl<'a> Loader<'a> {
                     || (!replica.is_good() && states[index] != RecordState::Gone)
             });
             if Some(index) != chosen && is_replaced {
-                volume.delete_packed(*slot, replica.length);
+                packs.delete(*slot, replica.length);
             }
         }
         let Some(index) = chosen else { return Ok(None) };
@@ -305,7 +315,7 @@ impl<'a> Loader<'a> {
             let sidecar = Sidecar::open(volume.disk(), &path, key, files.length);
             // Only the namenode can tell which of two different contents is right.
             if !sidecar.is_ok_and(|sidecar| Some(sidecar.header().value) != hashes[index]) {
-                remove_duplicate(volume, key, &files);
+                self.files.delete_replaced(&name, &[Place::Blocks, Place::Quarantine]);
             }
         }
         Ok(Some(replica))
@@ -321,37 +331,38 @@ fn cause_of(failure: StoreError) -> io::Error {
 
 /// Enters the packs in the table, and deletes the marks that a deleted pack has left. Returns the packs from the oldest
 /// to the newest, each with the length of its `.pack` file unless that is missing.
-fn register_packs(volume: &Volume, scan: &mut Scan) -> io::Result<Vec<(PackName, Option<u64>)>> {
+fn register_packs(packs: &Packs, scan: &mut Scan) -> io::Result<Vec<(PackName, Option<u64>)>> {
+    let volume = &packs.volume;
     let directory = volume.layout().packs();
     let listed = match volume.list_readable(&directory, |name| PackName::parse(name).is_some()) {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         listed => listed?,
     };
-    let mut packs: BTreeMap<PackName, Option<u64>> = BTreeMap::new();
+    let mut found: BTreeMap<PackName, Option<u64>> = BTreeMap::new();
     let mut marked = Vec::new();
     for entry in listed {
         match PackName::parse(&entry.name).filter(|_| !entry.is_dir) {
-            Some((name, PackFile::Records)) => _ = packs.insert(name, Some(entry.bytes)),
-            Some((name, PackFile::Index)) => _ = packs.entry(name).or_default(),
+            Some((name, PackFile::Records)) => _ = found.insert(name, Some(entry.bytes)),
+            Some((name, PackFile::Index)) => _ = found.entry(name).or_default(),
             Some((name, PackFile::Marks)) => marked.push(name),
             None => scan.unknown.push(directory.join(entry.name)),
         }
     }
-    for name in marked.iter().filter(|name| !packs.contains_key(name)) {
-        remove_unfinished(volume, &volume.pack_path(name, PackFile::Marks));
+    for name in marked.iter().filter(|name| !found.contains_key(name)) {
+        remove_unfinished(volume, &packs.path(name, PackFile::Marks));
     }
-    let mut table = volume.packs().table.lock();
-    table.last_number = packs.keys().chain(&marked).map(|it| it.number.get()).max().unwrap_or(0);
-    let mut packs = Vec::from_iter(packs);
-    packs.sort_by_key(|(name, bytes)| (name.number, bytes.is_none()));
-    packs.retain(|(name, _)| {
+    let mut table = packs.table.lock();
+    table.last_number = found.keys().chain(&marked).map(|it| it.number.get()).max().unwrap_or(0);
+    let mut found = Vec::from_iter(found);
+    found.sort_by_key(|(name, bytes)| (name.number, bytes.is_none()));
+    found.retain(|(name, _)| {
         let btree_map::Entry::Vacant(free) = table.packs.entry(name.number) else {
             // Only a copy from another data directory can have the same number.
-            scan.unknown.push(volume.pack_path(name, PackFile::Records));
+            scan.unknown.push(packs.path(name, PackFile::Records));
             return false;
         };
         free.insert(Pack::new(*name, PackUsage::default()));
         true
     });
-    Ok(packs)
+    Ok(found)
 }

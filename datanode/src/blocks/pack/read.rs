@@ -9,15 +9,15 @@ use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use doldam_runtime::disk::{DiskFile, OpenMode, read_file_bounded};
 use doldam_runtime::limit::Limit;
 
+use super::Packs;
 use super::append::Record;
 use super::format::{Entry, HEADER_BYTES, PackFile, PackName};
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::sidecar::Sidecar;
-use crate::blocks::store::{BlockStore, OpenReplica};
-use crate::blocks::volume::Volume;
+use crate::blocks::read::open_replica::OpenReplica;
 use crate::blocks::{StoreError, is_damage};
 use crate::config::PACK_BYTES_MAX;
-use crate::engine::replica::{PackSlot, Replica, ReplicaKey};
+use crate::engine::replica::{PackSlot, ReplicaKey};
 
 /// The number of packs that a data directory keeps open for reading.
 pub(crate) const HANDLES_MAX: usize = 4;
@@ -36,13 +36,13 @@ pub(crate) enum Access {
     Direct,
 }
 
-impl Volume {
+impl Packs {
     /// Reads a packed replica into memory.
     ///
     /// # Errors
     ///
     /// Fails if the record cannot be read, or its header is corrupt. Readers verify the data.
-    pub(crate) fn open_packed(
+    pub(crate) fn open(
         &self,
         key: ReplicaKey,
         slot: PackSlot,
@@ -53,7 +53,7 @@ impl Volume {
         let (Record { header, data }, data_path) = self.read_record(slot.pack, entry, access)?;
         let sidecar = Sidecar::of_one_group(key, length, header.file_offset, header.hash);
         let data = ReplicaData::in_memory(data);
-        Ok(OpenReplica { key, length, data, data_path, volume: self.index(), sidecar })
+        Ok(OpenReplica { key, length, data, data_path, volume: self.volume.index(), sidecar })
     }
 
     /// Reads a record and verifies its data. Returns `None` if it is corrupt.
@@ -80,8 +80,8 @@ impl Volume {
         Entry { key, offset, length }: Entry,
         access: Access,
     ) -> Result<(Record, PathBuf), StoreError> {
-        let name = self.packs().name(pack).ok_or(StoreError::NotFound { key })?;
-        let path = self.pack_path(&name, PackFile::Records);
+        let name = self.name(pack).ok_or(StoreError::NotFound { key })?;
+        let path = self.path(&name, PackFile::Records);
         let count = HEADER_BYTES + length as usize;
         let file = self.handle(&name, access);
         let read = file.and_then(|it| read_range(&*it, offset, count, access == Access::Direct));
@@ -96,7 +96,7 @@ impl Volume {
     }
 
     fn handle(&self, name: &PackName, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let table = &self.packs().table;
+        let table = &self.table;
         let stale = {
             let handles = &mut table.lock().handles;
             match handles.iter().position(|(number, _)| *number == name.number) {
@@ -108,7 +108,8 @@ impl Volume {
             }
         };
         drop(stale);
-        let opened = self.disk().open(&self.pack_path(name, PackFile::Records), OpenMode::Read)?;
+        let opened =
+            self.volume.disk().open(&self.path(name, PackFile::Records), OpenMode::Read)?;
         let (file, mut table) = (Arc::from(opened), table.lock());
         if table.packs.contains_key(&name.number) {
             table.handles.push_front((name.number, Arc::clone(&file)));
@@ -121,7 +122,7 @@ impl Volume {
 
     /// Reads a pack's index or marks. A file that is missing or damaged is returned as empty.
     pub(super) fn read_beside(&self, name: &PackName, kind: PackFile) -> io::Result<Vec<u8>> {
-        match read_file_bounded(self.disk(), &self.pack_path(name, kind), FILE_BYTES_MAX) {
+        match read_file_bounded(self.volume.disk(), &self.path(name, kind), FILE_BYTES_MAX) {
             Err(cause) if is_damage(&cause) => Ok(Vec::new()),
             read => read,
         }
@@ -146,35 +147,6 @@ impl Volume {
             }
         }
         Ok((bytes, is_whole))
-    }
-}
-
-impl BlockStore {
-    /// Reads and verifies the record of a packed replica. Returns `None` if the replica has moved or was deleted, or if
-    /// this call takes it out of service. Performs blocking I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails for a transient cause, such as a lack of file descriptors.
-    pub(in crate::blocks) fn checked_record(
-        &self,
-        key: ReplicaKey,
-        replica: Replica,
-    ) -> Result<Option<Record>, StoreError> {
-        let Some(slot) = replica.packed else { return Ok(None) };
-        let entry = Entry { key, offset: slot.offset, length: replica.length as u32 };
-        match self.volume(replica.volume).intact_record(slot.pack, entry) {
-            _ if !self.find(key).is_ok_and(|it| it.location() == replica.location()) => Ok(None),
-            Ok(Some(record)) => Ok(Some(record)),
-            Ok(None) => {
-                self.quarantine(key, "its record is missing or fails verification");
-                Ok(None)
-            }
-            Err(failure) => match self.note_read_error(key, failure) {
-                StoreError::Inaccessible { .. } => Ok(None),
-                failure => Err(failure),
-            },
-        }
     }
 }
 

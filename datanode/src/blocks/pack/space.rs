@@ -10,8 +10,8 @@ use std::io;
 use doldam_runtime::disk::{DiskFile, OpenMode};
 use tracing::debug;
 
+use super::Packs;
 use super::format::{Entry, Mark, PackFile, PackName, record_bytes};
-use crate::blocks::volume::Volume;
 use crate::blocks::write::partial::{create_replacing, remove_unfinished};
 use crate::blocks::{StoreError, is_damage};
 use crate::engine::pack_plan::{DiskSpace, FULL_BYTES, PAGE_BYTES, unused_pages};
@@ -34,12 +34,12 @@ impl LiveRecords {
     }
 }
 
-impl Volume {
-    /// Starts a round of [reclaiming](Self::pack_to_reclaim) with the free space that was last seen.
+impl Packs {
+    /// Starts a round of [reclaiming](Self::to_reclaim) with the free space that was last seen.
     pub(crate) fn plan_reclaiming(&self) {
-        let disk = self.seen_usage().space;
-        let available = self.seen_space().available;
-        let mut table = self.packs().table.lock();
+        let disk = self.volume.seen_usage().space;
+        let available = self.volume.seen_space().available;
+        let mut table = self.table.lock();
         let mut waste = 0;
         for pack in table.packs.values_mut() {
             pack.usage.is_postponed = false;
@@ -51,21 +51,22 @@ impl Volume {
 
     /// Creates the `SPARE` file if there are packs and the disk has space for it. Performs blocking I/O.
     pub(crate) fn keep_spare(&self) {
-        let packs = self.packs();
-        let is_full = packs.pressure().is_full() || self.seen_usage().space.available < FULL_BYTES;
-        if is_full || !packs.exist() || !self.takes_blocks() {
+        let is_full =
+            self.pressure().is_full() || self.volume.seen_usage().space.available < FULL_BYTES;
+        if is_full || !self.exist() || !self.volume.takes_blocks() {
             return;
         }
-        let size = packs.table.lock().size;
+        let size = self.table.lock().size;
         let bytes = size.map_or(SPARE_BYTES, |size| SPARE_BYTES.min(4 * u64::from(size.get())));
-        let path = self.layout().spare_file();
-        if !self.disk().file_bytes(&path).is_ok_and(|found| found != Some(bytes)) {
+        let path = self.volume.layout().spare_file();
+        if !self.volume.disk().file_bytes(&path).is_ok_and(|found| found != Some(bytes)) {
             return;
         }
         // Zeros would take no space on a file system that compresses.
         let mut noise = vec![0; bytes as usize];
         blake3::Hasher::new().finalize_xof().fill(&mut noise);
-        if let Err(cause) = create_replacing(self, &path).and_then(|it| it.write_all_at(&noise, 0))
+        if let Err(cause) =
+            create_replacing(&self.volume, &path).and_then(|it| it.write_all_at(&noise, 0))
         {
             debug!(path = %path.display(), %cause, "cannot set space aside for compaction");
             self.release_spare();
@@ -74,7 +75,7 @@ impl Volume {
 
     /// Deletes the `SPARE` file. Performs blocking I/O.
     pub(in crate::blocks) fn release_spare(&self) {
-        remove_unfinished(self, &self.layout().spare_file());
+        remove_unfinished(&self.volume, &self.volume.layout().spare_file());
     }
 
     /// Lists the live records of a sealed pack. The inventory cannot tell them: it lacks records that were just
@@ -89,9 +90,9 @@ impl Volume {
                 read => name.scan(&read?.0).entries,
             },
         };
-        let _no_deletions = self.packs().marking.lock();
+        let _no_deletions = self.marking.lock();
         let marks = name.decode_marks(&self.read_beside(name, PackFile::Marks)?);
-        let (unmarked, live) = match self.packs().table.lock().packs.get(&name.number) {
+        let (unmarked, live) = match self.table.lock().packs.get(&name.number) {
             Some(pack) => (pack.unmarked.clone(), pack.usage.live),
             None => (Vec::new(), 0),
         };
@@ -108,7 +109,7 @@ impl Volume {
     /// A restart must not take a record with a hole for a replica. So the marks are synced first. If they do not fit,
     /// the index is deleted instead, because start-up verifies all records of a pack without one.
     pub(super) fn punch(&self, name: &PackName) -> Result<(), StoreError> {
-        let failed = |during| StoreError::disk(self.pack_path(name, PackFile::Records), during);
+        let failed = |during| StoreError::disk(self.path(name, PackFile::Records), during);
         let live = self.live_records(name).map_err(failed("reading a pack"))?;
         let freed = if self.mark_durably(name)? || !live.is_complete {
             self.free_pages(name, &live, !live.has_index)
@@ -123,7 +124,7 @@ impl Volume {
         let freed = freed.map_err(failed("freeing space in a pack"))?;
         // A record that was deleted meanwhile makes another pass due.
         let bytes = live.entries.iter().map(|it| record_bytes(it.length)).sum();
-        self.packs().update(name.number, |usage| {
+        self.update(name.number, |usage| {
             usage.freed = freed;
             usage.punched_at = Some(if live.is_complete { bytes } else { usage.live });
         });
@@ -132,25 +133,25 @@ impl Volume {
 
     /// Deletes one of a pack's files, if it exists, and syncs the directory.
     pub(super) fn remove_durably(&self, name: &PackName, kind: PackFile) -> io::Result<()> {
-        match self.disk().remove_file(&self.pack_path(name, kind)) {
+        match self.volume.disk().remove_file(&self.path(name, kind)) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(cause),
-            Ok(()) | Err(_) => self.disk().sync_dir(&self.layout().packs()),
+            Ok(()) | Err(_) => self.volume.disk().sync_dir(&self.volume.layout().packs()),
         }
     }
 
     /// Makes the marks and the index of a pack durable. Returns false if the disk is too full for that.
     fn mark_durably(&self, name: &PackName) -> Result<bool, StoreError> {
-        let directory = self.layout().packs();
+        let directory = self.volume.layout().packs();
         let sync = || {
             for kind in [PackFile::Marks, PackFile::Index] {
-                match self.disk().open(&self.pack_path(name, kind), OpenMode::Read) {
+                match self.volume.disk().open(&self.path(name, kind), OpenMode::Read) {
                     Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
                     opened => opened?.sync_data()?,
                 }
             }
-            self.disk().sync_dir(&directory)
+            self.volume.disk().sync_dir(&directory)
         };
-        let marked = self.mark_deleted(&self.packs().marking.lock(), name.number);
+        let marked = self.mark_deleted(&self.marking.lock(), name.number);
         match marked.and_then(|()| sync().map_err(StoreError::disk(&directory, "syncing marks"))) {
             Err(failure) if failure.is_full() => Ok(false),
             synced => synced.map(|()| true),
@@ -167,10 +168,10 @@ impl Volume {
         if !live.is_complete {
             return Ok(None);
         }
-        let path = self.pack_path(name, PackFile::Records);
-        let file = match self.disk().open(&path, OpenMode::Write) {
+        let path = self.path(name, PackFile::Records);
+        let file = match self.volume.disk().open(&path, OpenMode::Write) {
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(|cause| self.explained(&path, cause))?,
+            opened => opened.map_err(|cause| self.volume.explained(&path, cause))?,
         };
         if file.len()? > live.pages_end().into() {
             file.set_len(live.pages_end().into())?;
@@ -182,7 +183,7 @@ impl Volume {
     /// no index.
     fn free_pages(&self, name: &PackName, live: &LiveRecords, is_scanned: bool) -> io::Result<u32> {
         let Some(file) = self.truncate_pack(name, live)? else { return Ok(0) };
-        let end = self.packs().table.lock().packs.get(&name.number).map(|pack| pack.usage.end);
+        let end = self.table.lock().packs.get(&name.number).map(|pack| pack.usage.end);
         let mut freed = end.unwrap_or(0).saturating_sub(live.pages_end());
         for pages in unused_pages(live.entries.iter().map(|entry| entry.offset..entry.end())) {
             let bytes = pages.end - pages.start;

@@ -13,7 +13,7 @@ use crate::blocks::store::BlockStore;
 use crate::engine::replica::{Replica, ReplicaState};
 use crate::testing::cluster::key;
 use crate::testing::{
-    Operation, UnreliableDisk, bytes, open_packing_store, reclaim_all, temp_dir, tree_of,
+    Operation, UnreliableDisk, bytes, open_packing_store, packs_of, reclaim_all, temp_dir, tree_of,
 };
 
 const ROOT: &str = "/data";
@@ -23,7 +23,7 @@ const STORED_BYTES: u64 = 5 << 20;
 
 /// Stores blocks of `length` bytes in large batches, as concurrent writers do. Returns their number.
 fn fill(store: &BlockStore, length: u32) -> u64 {
-    let volume = store.volumes()[0];
+    let volume = store.disks.volumes()[0];
     let data = bytes(length as usize);
     let hash = tree_of(0, &data).1.chaining_value;
     let blocks: Vec<u64> = (0..STORED_BYTES / u64::from(length)).collect();
@@ -33,7 +33,7 @@ fn fill(store: &BlockStore, length: u32) -> u64 {
             Record { header, data: data.clone() }
         };
         for (block, slot) in
-            batch.iter().zip(volume.pack(batch.iter().map(record).collect()).unwrap())
+            batch.iter().zip(packs_of(store).append(batch.iter().map(record).collect()).unwrap())
         {
             let state = ReplicaState::Final;
             let replica = Replica {
@@ -42,7 +42,7 @@ fn fill(store: &BlockStore, length: u32) -> u64 {
                 state,
                 packed: Some(slot),
             };
-            store.state().inventory.insert(key(*block), replica);
+            store.map.lock().inventory.insert(key(*block), replica);
         }
     }
     blocks.len() as u64
@@ -52,7 +52,7 @@ fn fill(store: &BlockStore, length: u32) -> u64 {
 fn delete(store: &Arc<BlockStore>, count: u64, percent: u64) -> Vec<u64> {
     let is_deleted = |block: &u64| block * percent % 100 < percent;
     for block in (0..count).filter(is_deleted) {
-        assert!(store.drop_replica(key(block)).unwrap());
+        assert!(store.replicas.drop_replica(key(block)).unwrap());
     }
     (0..count).filter(|block| !is_deleted(block)).collect()
 }
@@ -66,7 +66,7 @@ fn a_full_disk_gets_most_of_the_space_back_whatever_is_deleted() {
         disk.set_faults(Faults { room: Some(0), regains_room: true, ..Faults::default() });
         let kept = delete(&store, count, percent);
         reclaim_all(&store);
-        assert!(!store.volumes()[0].has_failed());
+        assert!(!store.disks.volumes()[0].has_failed());
         let free = disk.space(Path::new(ROOT)).unwrap().available;
         let freed = free.saturating_sub(space::SPARE_BYTES);
         let deleted = (count - kept.len() as u64) * u64::from(length);
@@ -75,7 +75,7 @@ fn a_full_disk_gets_most_of_the_space_back_whatever_is_deleted() {
         let disk = disk.after_crash(&SeededRandom::new(percent));
         let store = open_packing_store(disk, Path::new(ROOT), PACK_BYTES);
         for block in kept {
-            store.verify(key(block), None).unwrap();
+            store.replicas.verify(key(block), None).unwrap();
         }
     }
 }
@@ -85,7 +85,7 @@ fn punching_holes_frees_space_on_a_full_disk_without_the_spare() {
     let disk = SimDisk::with_directory(ROOT);
     let store = open_packing_store(disk.clone(), Path::new(ROOT), PACK_BYTES);
     let count = fill(&store, 40_000);
-    store.volumes()[0].release_spare();
+    packs_of(&store).release_spare();
     disk.set_faults(Faults { room: Some(0), regains_room: true, ..Faults::default() });
     delete(&store, count, 10);
     reclaim_all(&store);
@@ -102,11 +102,11 @@ fn a_file_system_without_holes_frees_space_at_its_reserve() {
     disk.set_available(100 << 20);
     let kept = delete(&store, count, 10);
     reclaim_all(&store);
-    let table = store.volumes()[0].packs().table.lock();
+    let table = packs_of(&store).table.lock();
     assert!(table.packs.values().all(|pack| pack.usage.deleted == 0));
     drop(table);
     for block in kept {
-        store.verify(key(block), None).unwrap();
+        store.replicas.verify(key(block), None).unwrap();
     }
 }
 
@@ -123,8 +123,8 @@ fn a_pack_without_an_index_does_not_look_damaged_after_its_space_was_freed() {
     reclaim_all(&store);
     drop(store);
     let store = open_full();
-    assert!(store.volumes()[0].packs().table.lock().packs.values().all(|it| !it.usage.is_kept));
+    assert!(packs_of(&store).table.lock().packs.values().all(|it| !it.usage.is_kept));
     for block in kept {
-        store.verify(key(block), None).unwrap();
+        store.replicas.verify(key(block), None).unwrap();
     }
 }

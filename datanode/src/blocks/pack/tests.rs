@@ -18,8 +18,8 @@ use crate::engine::replica::ReplicaKey;
 use crate::testing::cluster::{TestNode, frames, key, request, write_request};
 use crate::testing::open::append;
 use crate::testing::{
-    Operation, UnreliableDisk, bytes, files, open_packing_store, reclaim_all, store_block,
-    temp_dir, tree_of,
+    Operation, UnreliableDisk, bytes, files, open_packing_store, packs_of, reclaim_all,
+    store_block, temp_dir, tree_of,
 };
 
 struct Fixture {
@@ -69,12 +69,12 @@ impl Fixture {
     }
 
     fn slot(&self, block: u64) -> PackSlot {
-        self.store.state().inventory.get(key(block)).unwrap().packed.unwrap()
+        self.store.map.lock().inventory.get(key(block)).unwrap().packed.unwrap()
     }
 
     fn file(&self, block: u64, kind: PackFile) -> PathBuf {
-        let volume = &self.store.volumes()[0];
-        volume.pack_path(&volume.packs().name(self.slot(block).pack).unwrap(), kind)
+        let packs = packs_of(&self.store);
+        packs.path(&packs.name(self.slot(block).pack).unwrap(), kind)
     }
 
     fn flip(&self, block: u64, byte: u32) {
@@ -83,9 +83,11 @@ impl Fixture {
     }
 
     fn intact(&self) -> Vec<u64> {
-        let all = self.store.state().inventory.slice_after(None, usize::MAX);
+        let all = self.store.map.lock().inventory.slice_after(None, usize::MAX);
         let blocks = all.into_iter().map(|(key, _)| key.block.0);
-        blocks.filter(|it| self.store.verify(key(*it), Some(expected(*it))).is_ok()).collect()
+        blocks
+            .filter(|it| self.store.replicas.verify(key(*it), Some(expected(*it))).is_ok())
+            .collect()
     }
 
     fn pack_bytes(&self) -> u64 {
@@ -115,7 +117,7 @@ fn a_small_block_takes_one_sync_and_no_file_and_raises_the_layout_version() {
 #[test]
 fn waiting_writers_share_a_sync() {
     let fixture = Fixture::with(1);
-    let (before, appender) = (fixture.disk.syncs(), &fixture.store.volumes()[0].packs().appender);
+    let (before, appender) = (fixture.disk.syncs(), &packs_of(&fixture.store).appender);
     fixture.disk.hold_syncs();
     std::thread::scope(|scope| {
         let fixture = &fixture;
@@ -139,7 +141,7 @@ fn deleting_most_replicas_frees_most_of_the_space() {
     let fixture = Fixture::with(80);
     let before = fixture.pack_bytes();
     for block in (1..=80).filter(|block| block % 10 != 0) {
-        assert!(fixture.store.drop_replica(key(block)).unwrap());
+        assert!(fixture.store.replicas.drop_replica(key(block)).unwrap());
     }
     let mut fixture = fixture.restart();
     for _ in 0..2 {
@@ -153,7 +155,7 @@ fn deleting_most_replicas_frees_most_of_the_space() {
 #[test]
 fn a_replica_that_is_deleted_while_it_is_moved_stays_deleted() {
     let fixture = Fixture::with(8);
-    let appender = &fixture.store.volumes()[0].packs().appender;
+    let appender = &packs_of(&fixture.store).appender;
     fixture.write(9);
     fixture.disk.hold_syncs();
     std::thread::scope(|scope| {
@@ -161,7 +163,7 @@ fn a_replica_that_is_deleted_while_it_is_moved_stays_deleted() {
         while appender.waiting().is_none() {
             std::thread::yield_now();
         }
-        assert!(fixture.store.drop_replica(key(2)).unwrap());
+        assert!(fixture.store.replicas.drop_replica(key(2)).unwrap());
         fixture.disk.release();
     });
     assert_eq!(fixture.restart().intact(), [1, 3, 4, 5, 6, 7, 8, 9]);
@@ -171,7 +173,7 @@ fn a_replica_that_is_deleted_while_it_is_moved_stays_deleted() {
 fn a_deletion_on_a_full_disk_lasts_once_there_is_space() {
     let fixture = Fixture::with(2);
     fixture.disk.fail(Operation::Create, ".marks", 28);
-    assert!(fixture.store.drop_replica(key(1)).unwrap());
+    assert!(fixture.store.replicas.drop_replica(key(1)).unwrap());
     fixture.disk.heal();
     reclaim_all(&fixture.store);
     assert_eq!(fixture.restart().intact(), [2]);
@@ -181,13 +183,13 @@ fn a_deletion_on_a_full_disk_lasts_once_there_is_space() {
 fn a_quarantined_record_survives_compaction_and_restarts_until_it_is_reinstated_or_replaced() {
     let fixture = Fixture::with(8);
     fixture.flip(1, 100);
-    fixture.store.quarantine(key(2), "a transient read error");
+    fixture.store.replicas.quarantine(key(2), "a transient read error");
     reclaim_all(&fixture.store);
     let fixture = fixture.restart();
-    assert_eq!(fixture.store.state().inventory.quarantined_count(), 2);
+    assert_eq!(fixture.store.map.lock().inventory.quarantined_count(), 2);
     let pack = fixture.file(1, PackFile::Records);
     for block in [1, 2] {
-        fixture.store.reinstate(key(block), expected(block)).unwrap();
+        fixture.store.replicas.reinstate(key(block), expected(block)).unwrap();
     }
     let fixture = fixture.restart();
     assert_eq!(fixture.intact(), [2, 3, 4, 5, 6, 7, 8]);
@@ -227,12 +229,12 @@ fn a_pack_that_could_not_be_read_is_neither_sealed_nor_deleted() {
 #[test]
 fn an_intact_copy_is_kept_if_a_newer_one_is_torn() {
     let fixture = Fixture::with(1);
-    let newer = fixture.store.volumes()[0].pack(vec![record(1)]).unwrap()[0];
+    let newer = packs_of(&fixture.store).append(vec![record(1)]).unwrap()[0];
     flip_bit(&fixture.file(1, PackFile::Records), u64::from(newer.offset) + 100, 0).unwrap();
     let fixture = fixture.restart();
     assert_eq!(fixture.intact(), [1]);
-    assert!(fixture.store.drop_replica(key(1)).unwrap());
-    assert_eq!(fixture.restart().store.state().inventory.len(), 0);
+    assert!(fixture.store.replicas.drop_replica(key(1)).unwrap());
+    assert_eq!(fixture.restart().store.map.lock().inventory.len(), 0);
 }
 
 #[test]
@@ -242,7 +244,7 @@ fn an_append_leaves_the_pack_unchanged() {
     append(&fixture.store, newer, &longer, 4096);
     let value = tree_of(0, &longer).1.chaining_value;
     let fixture = fixture.restart();
-    fixture.store.verify(newer, Some(ExpectedReplica { length: 74_096, value })).unwrap();
+    fixture.store.replicas.verify(newer, Some(ExpectedReplica { length: 74_096, value })).unwrap();
     assert_eq!(fixture.intact(), [1, 1, 2]);
 }
 
@@ -263,7 +265,7 @@ fn a_stored_record_cannot_pass_for_one_of_the_pack() {
 #[tokio::test]
 async fn a_slow_sync_is_reported_as_progress_without_acknowledging_the_bytes() {
     let node = TestNode::start(1).await;
-    node.store.volumes()[0].packs().configure(PACK_BYTES, 7);
+    packs_of(&node.store).configure(PACK_BYTES, 7);
     node.disk.hold_syncs();
     let mut connection = node.connect().await;
     let write = BlockOperation::Write(write_request(key(1), &[&node], Durability::All));
@@ -274,7 +276,7 @@ async fn a_slow_sync_is_reported_as_progress_without_acknowledging_the_bytes() {
         assert!(matches!(response.kind, Some(Kind::Progress(it)) if it.received == 0));
     }
     node.disk.release();
-    node.until(|node| node.store.is_synced(key(1))).await;
+    node.until(|node| node.store.map.is_synced(key(1))).await;
     assert_eq!(node.files().len(), 0);
 }
 
@@ -302,7 +304,7 @@ impl Fixture {
 
     /// Returns the blocks that a block report lists.
     fn counted(&self) -> Vec<u64> {
-        let all = self.store.state().inventory.slice_after(None, usize::MAX);
+        let all = self.store.map.lock().inventory.slice_after(None, usize::MAX);
         all.into_iter().filter(|(_, it)| it.is_good()).map(|(key, _)| key.block.0).collect()
     }
 
@@ -311,7 +313,7 @@ impl Fixture {
         let counted = self.counted();
         assert!(!counted.contains(&lost), "{counted:?}");
         assert_eq!(counted, self.intact());
-        assert_eq!(self.store.state().inventory.len(), count);
+        assert_eq!(self.store.map.lock().inventory.len(), count);
     }
 }
 
@@ -334,9 +336,9 @@ fn start_up_notices_a_pack_that_was_removed_shortened_or_replaced_until_it_is_ba
 fn verification_detects_a_tampered_pack_that_a_reader_keeps_open() {
     for tampering in TAMPERINGS {
         let fixture = Fixture::with(9);
-        fixture.store.open_for_reader(key(8)).unwrap();
+        fixture.store.replicas.open_for_reader(key(8)).unwrap();
         fixture.tamper(8, tampering);
-        assert!(fixture.store.verify(key(8), None).is_err());
+        assert!(fixture.store.replicas.verify(key(8), None).is_err());
         reclaim_all(&fixture.store);
         fixture.assert_noticed(8, 9);
     }
@@ -362,7 +364,7 @@ fn a_record_with_a_damaged_header_outlives_its_pack() {
         fixture.flip(block, 79);
         let fixture = fixture.restart();
         for other in fixture.intact() {
-            assert!(fixture.store.drop_replica(key(other)).unwrap());
+            assert!(fixture.store.replicas.drop_replica(key(other)).unwrap());
         }
         reclaim_all(&fixture.store);
         assert!(!pack.exists());
@@ -386,7 +388,7 @@ fn a_pack_whose_damage_cannot_be_saved_is_kept() {
 fn a_pack_that_cannot_be_compacted_holds_up_no_other() {
     let fixture = Fixture::with(16);
     let [stuck, other] = [1, 9].map(|block| fixture.file(block, PackFile::Records));
-    assert!(fixture.store.drop_replica(key(2)).unwrap());
+    assert!(fixture.store.replicas.drop_replica(key(2)).unwrap());
     fixture.disk.fail(Operation::Open, &stuck.to_string_lossy(), 24);
     reclaim_all(&fixture.store);
     assert!(stuck.exists() && !other.exists());
@@ -403,7 +405,7 @@ fn a_record_with_a_hole_does_not_return_as_a_replica_although_its_mark_did_not_f
         }
         let pack = fixture.file(2, PackFile::Records);
         let page = fixture.slot(2).offset as usize..fixture.slot(3).offset as usize;
-        assert!(fixture.store.drop_replica(key(2)).unwrap());
+        assert!(fixture.store.replicas.drop_replica(key(2)).unwrap());
         reclaim_all(&fixture.store);
         assert!(fs::read(pack).unwrap()[page].iter().all(|byte| *byte == 0));
         fixture.disk.heal();

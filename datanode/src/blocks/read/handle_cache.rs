@@ -12,9 +12,7 @@ use std::sync::Arc;
 
 use doldam_runtime::limit::Limit;
 
-use crate::blocks::StoreError;
-use crate::blocks::pack::read::Access;
-use crate::blocks::store::{BlockStore, OpenReplica};
+use super::open_replica::OpenReplica;
 use crate::engine::replica::{Replica, ReplicaKey};
 
 /// The default number of replicas that are kept open, with two files each. Beyond it, the least recently read replica
@@ -41,8 +39,16 @@ struct CachedHandle {
 }
 
 impl ReplicaHandleCache {
+    pub(in crate::blocks) fn set_capacity(&mut self, replicas: usize) {
+        self.capacity = replicas;
+    }
+
     /// Returns the cached open replica, if it still matches the inventory entry `held`.
-    fn get(&mut self, key: ReplicaKey, held: Replica) -> Option<Arc<OpenReplica>> {
+    pub(in crate::blocks) fn get(
+        &mut self,
+        key: ReplicaKey,
+        held: Replica,
+    ) -> Option<Arc<OpenReplica>> {
         let kept = self.replicas.get_mut(&key)?;
         self.reads += 1;
         kept.last_read = self.reads;
@@ -50,7 +56,10 @@ impl ReplicaHandleCache {
     }
 
     /// Inserts an open replica. Returns the entry that it replaces or evicts, which the caller closes after unlocking.
-    fn keep(&mut self, replica: Arc<OpenReplica>) -> Option<Arc<OpenReplica>> {
+    pub(in crate::blocks) fn keep(
+        &mut self,
+        replica: Arc<OpenReplica>,
+    ) -> Option<Arc<OpenReplica>> {
         self.reads += 1;
         let kept = CachedHandle { last_read: self.reads, replica };
         if let Some(before) = self.replicas.insert(kept.replica.key, kept) {
@@ -63,54 +72,16 @@ impl ReplicaHandleCache {
     }
 
     /// Removes a replica from the cache and returns it, so that the caller can close it after unlocking.
-    fn forget(&mut self, key: ReplicaKey) -> Option<Arc<OpenReplica>> {
+    pub(in crate::blocks) fn forget(&mut self, key: ReplicaKey) -> Option<Arc<OpenReplica>> {
         self.replicas.remove(&key).map(|kept| kept.replica)
     }
 }
 
-fn is_of(open: &OpenReplica, held: Replica) -> bool {
+/// Returns whether `open` has the files of the inventory entry `held`.
+pub(in crate::blocks) fn is_of(open: &OpenReplica, held: Replica) -> bool {
     held.is_good()
         && held.packed.is_none()
         && (open.volume, open.length) == (held.volume, held.length)
-}
-
-impl BlockStore {
-    /// Sets how many replicas stay open. Call it before the first read.
-    pub(crate) fn limit_handle_cache(&self, replicas: usize) {
-        self.state().handle_cache.capacity = replicas;
-    }
-
-    /// Like [`open`](Self::open), but reuses the replica's files from the handle cache, or adds them to it for the next
-    /// reader.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the replica is missing, is corrupt or cannot be opened.
-    pub(crate) fn open_for_reader(&self, key: ReplicaKey) -> Result<Arc<OpenReplica>, StoreError> {
-        let replica = self.find(key)?;
-        if replica.packed.is_some() {
-            return self.open_with(key, Access::Cached).map(Arc::new);
-        }
-        let kept = self.state().handle_cache.get(key, replica);
-        if let Some(open) = kept.filter(|_| !self.volume(replica.volume).is_unresponsive()) {
-            return Ok(open);
-        }
-        let open = Arc::new(self.open(key)?);
-        let _oldest = {
-            let state = &mut *self.state();
-            // Cache the replica only if it was not deleted while it was being opened.
-            let is_held = state.inventory.get(key).is_some_and(|held| is_of(&open, held));
-            is_held.then(|| state.handle_cache.keep(Arc::clone(&open)))
-        };
-        Ok(open)
-    }
-
-    /// Evicts a replica from the handle cache. Call this after the inventory has marked the replica as deleted or
-    /// corrupt, or when the cached files may be stale.
-    pub(crate) fn evict_handle(&self, key: ReplicaKey) {
-        let closed = self.state().handle_cache.forget(key);
-        drop(closed); // The files are closed here, after the lock has been released.
-    }
 }
 
 #[cfg(test)]

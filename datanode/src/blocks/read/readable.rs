@@ -12,17 +12,12 @@ use doldam_proto::digest::block::stored_nodes;
 use doldam_proto::digest::proof::proof_places;
 use doldam_proto::id::Generation;
 
+use super::open_replica::OpenReplica;
 use crate::blocks::StoreError;
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::sidecar::groups_of;
-use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::blocks::write::open::OpenFile;
-use crate::engine::open_blocks::to_read;
-use crate::engine::replica::{ReplicaKey, ReplicaState};
-
-/// The maximum number of times that a read looks up and opens a replica. It retries if the replica disappears between
-/// these two steps.
-const ATTEMPTS_MAX: usize = 8;
+use crate::engine::replica::ReplicaKey;
 
 /// A finalized replica or an open block that can serve a read.
 #[derive(Clone)]
@@ -133,67 +128,6 @@ impl Readable {
             proof.extend_from_slice(&nodes[place].0);
         }
         Ok(proof)
-    }
-}
-
-impl BlockStore {
-    /// Handles a read error, and quarantines a finalized replica if the error indicates corruption. An open block is
-    /// never quarantined, because it may be the only copy of its data.
-    pub(crate) fn judge(&self, readable: &Readable, failure: StoreError) -> StoreError {
-        match readable {
-            Readable::Whole(replica) => self.note_read_error(replica.key, failure),
-            Readable::Open(..) => failure,
-        }
-    }
-
-    /// Returns whether the replica is fully synced to disk. If not, the page cache may have the only good copy.
-    pub(crate) fn is_synced(&self, key: ReplicaKey) -> bool {
-        self.find(key).is_ok_and(|replica| replica.state == ReplicaState::Final)
-    }
-
-    /// Opens a replica or open block that has the block's first `length` bytes. Prefers `key`'s generation stamp, and
-    /// otherwise uses the newest one that is long enough.
-    ///
-    /// # Errors
-    ///
-    /// Fails if no local copy is long enough, or the copy cannot be opened.
-    pub(crate) fn open_to_read(
-        &self,
-        key: ReplicaKey,
-        length: u64,
-    ) -> Result<Readable, StoreError> {
-        let mut refusal = StoreError::NotFound { key };
-        for _ in 0..ATTEMPTS_MAX {
-            let (found, file) = {
-                let state = self.state();
-                let held = state.held(key);
-                let Some(found) = to_read(&held, key.generation, length) else {
-                    drop(state);
-                    return Err(self.unreadable_error(key, length, !held.is_empty()));
-                };
-                let found_key = ReplicaKey { generation: found.generation, ..key };
-                let file = found.is_open.then(|| state.open.get(found_key).cloned()).flatten();
-                (found_key, file)
-            };
-            if let Some(file) = file {
-                return Ok(Readable::Open(found, file));
-            }
-            match self.open_for_reader(found) {
-                Ok(replica) => return Ok(Readable::Whole(replica)),
-                // The replica was just deleted or found corrupt. Retry, because another generation may have the bytes.
-                Err(failure) => refusal = failure,
-            }
-        }
-        Err(refusal)
-    }
-
-    fn unreadable_error(&self, key: ReplicaKey, length: u64, is_here: bool) -> StoreError {
-        match self.find(key) {
-            Err(failure @ StoreError::Quarantined { .. }) => failure,
-            Ok(_) | Err(_) if is_here => StoreError::TooShort { key, length },
-            Ok(_) => StoreError::NotFound { key },
-            Err(failure) => failure,
-        }
     }
 }
 

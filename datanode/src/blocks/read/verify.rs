@@ -1,15 +1,12 @@
 //! Full verification of a replica: every byte of its data file and of its sidecar.
 
-use std::sync::Arc;
-
 use doldam_proto::digest::{BlockTree, ChainingValue, VALUE_BYTES};
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 
+use super::open_replica::OpenReplica;
 use crate::blocks::StoreError;
-use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::engine::receive::ExpectedReplica;
-use crate::engine::replica::ReplicaKey;
 
 /// The number of bytes that are read and hashed in one step.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
@@ -92,7 +89,7 @@ impl Verification {
     }
 
     /// Returns the bytes that the last call of [`step`](Self::step) read. `count` must be that call's result.
-    fn last_bytes(&self, count: u64) -> &[u8] {
+    pub(in crate::blocks) fn last_bytes(&self, count: u64) -> &[u8] {
         &self.buffer[self.start..][..count as usize]
     }
 
@@ -112,49 +109,5 @@ impl Verification {
         }
         let what = "the tree in its sidecar does not match its hash".to_owned();
         Err(StoreError::Damaged { key: self.replica.key, what })
-    }
-}
-
-impl BlockStore {
-    /// Verifies a whole replica, and compares it with `expected` if given. Quarantines the replica if it is corrupt.
-    ///
-    /// Blocks while it reads the whole replica.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StoreError::Damaged`] if the replica is corrupt. Other errors mean that it could not be checked.
-    pub(crate) fn verify(
-        self: &Arc<Self>,
-        key: ReplicaKey,
-        expected: Option<ExpectedReplica>,
-    ) -> Result<(), StoreError> {
-        self.verify_each(key, expected, |_offset, _bytes| Ok(())).map(drop)
-    }
-
-    /// Verifies a whole replica like `verify`, and passes each verified chunk with its offset to `each`.
-    ///
-    /// # Errors
-    ///
-    /// Fails like `verify`, or with an error from `each`. Errors from `each` do not quarantine the replica.
-    pub(crate) fn verify_each(
-        self: &Arc<Self>,
-        key: ReplicaKey,
-        expected: Option<ExpectedReplica>,
-        mut each: impl FnMut(u64, &[u8]) -> Result<(), StoreError>,
-    ) -> Result<Verification, StoreError> {
-        self.evict_handle(key); // The cached open files may be the ones that are suspected to be corrupt.
-        let judged = |failure| self.note_read_error(key, failure);
-        let begun = self.open(key).and_then(|replica| Verification::begin(replica, expected));
-        let mut verification = begun.map_err(judged)?;
-        let mut offset = 0;
-        loop {
-            match verification.step().map_err(judged)? {
-                0 => return Ok(verification),
-                count => {
-                    each(offset, verification.last_bytes(count))?;
-                    offset += count;
-                }
-            }
-        }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::blocks::store::BlockStore;
+use super::Replicas;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 
@@ -34,21 +34,15 @@ impl Sweep {
     pub(crate) const START: Self = Self::Abandoned(None);
 }
 
-impl BlockStore {
-    /// Returns the number of replicas that a sweep would report.
-    pub(crate) fn sweep_count(&self) -> u64 {
-        let state = self.state();
-        state.open.without_writer().count() as u64 + state.inventory.quarantined_count()
-    }
-
+impl Replicas {
     /// Queues up to `max` events of a sweep. Returns its new position, or `None` if it has ended.
     pub(crate) fn sweep(&self, position: Sweep, max: usize) -> Option<Sweep> {
-        let reports = self.pending_reports();
+        let reports = &self.reports;
         let room = reports.room_for_events().min(max);
         match position {
             Sweep::Abandoned(after) => {
                 let page: Vec<(ReplicaKey, u64)> = {
-                    let state = self.state();
+                    let state = self.map.lock();
                     let left = state.open.without_writer().filter(|(key, _)| Some(*key) > after);
                     left.take(room).map(|(key, file)| (key, file.length())).collect()
                 };
@@ -62,7 +56,7 @@ impl BlockStore {
             }
             Sweep::Quarantined(after) => {
                 let page: Vec<ReplicaKey> = {
-                    let state = self.state();
+                    let state = self.map.lock();
                     let keys = state.inventory.quarantined_after(after);
                     keys.filter(|key| !reports.has_unsent_event(*key)).take(room).collect()
                 };
@@ -97,24 +91,24 @@ mod tests {
     fn a_sweep_reports_more_replicas_than_the_outbox_holds() {
         let fixture = fixture();
         let store = &fixture.store;
-        let count = store.pending_reports().room_for_events() as u64 + 10;
+        let count = store.reports.room_for_events() as u64 + 10;
         drop(writer(store, key(0), &bytes(10)));
         let state = ReplicaState::Quarantined;
         let replica = Replica { length: 1, volume: VolumeIndex(0), state, packed: None };
         for block in 1..count {
-            store.state().inventory.insert(key(block), replica);
+            store.map.lock().inventory.insert(key(block), replica);
         }
         let mut reported = BTreeSet::new();
         let mut position = Some(Sweep::START);
         while let Some(from) = position {
-            position = store.sweep(from, usize::MAX);
-            let events = store.pending_reports().take(Duration::ZERO, usize::MAX).events;
+            position = store.replicas.sweep(from, usize::MAX);
+            let events = store.reports.take(Duration::ZERO, usize::MAX).events;
             reported.extend(events.into_iter().map(|(key, _)| key));
         }
         assert_eq!(reported.len() as u64, count);
 
-        store.sweep(Sweep::Quarantined(Some(key(count - 3))), usize::MAX);
-        let again = store.pending_reports().take(Duration::ZERO, usize::MAX).events;
+        store.replicas.sweep(Sweep::Quarantined(Some(key(count - 3))), usize::MAX);
+        let again = store.reports.take(Duration::ZERO, usize::MAX).events;
         assert_eq!(again.len(), 2, "an early sweep repeats what was sent a moment ago");
     }
 }

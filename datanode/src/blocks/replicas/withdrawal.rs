@@ -1,4 +1,4 @@
-//! Withdraws the replicas of a failed data directory.
+//! Withdraws replicas that are inaccessible or in a failed data directory, and restores them.
 //!
 //! Withdrawn replicas are omitted from block reports, so the namenode re-replicates them from other nodes. Their files
 //! are not changed, and reads still succeed if the disk allows.
@@ -7,77 +7,94 @@
 //! replica only if a live good one exists elsewhere. So a replica that it does not delete is verified and, if intact,
 //! reported again as a source for re-replication.
 
-use std::sync::Arc;
+use std::io;
+use std::path::Path;
 
-use doldam_runtime::limit::Limit;
+use tracing::{error, info};
 
+use super::Replicas;
 use crate::blocks::StoreError;
-use crate::blocks::store::BlockStore;
-use crate::engine::replica::{Replica, ReplicaKey, VolumeIndex};
+use crate::blocks::volume::Volume;
+use crate::engine::replica::ReplicaKey;
 
-/// The number of inventory entries that are processed each time the lock is taken.
-const SLICE: Limit = Limit::new("datanode.withdrawal_slice", 1000);
-
-impl BlockStore {
-    /// Withdraws every replica of a failed data directory from block reports. Returns how many were withdrawn.
-    pub(crate) fn withdraw_replicas(&self, volume: VolumeIndex) -> u64 {
-        let (mut after, mut count) = (None, 0);
-        loop {
-            let mut state = self.state();
-            let slice = state.inventory.slice_after(after, SLICE.get());
-            let Some((last, _)) = slice.last() else { return count };
-            after = Some(*last);
-            for (key, replica) in slice {
-                if replica.volume == volume && state.inventory.withdraw(key) {
-                    count += 1;
-                }
-            }
-        }
-    }
-
-    /// Returns the next replica, in key order after `after`, that was withdrawn from block reports because its data
-    /// directory `volume` failed.
-    pub(crate) fn next_withdrawn(
-        &self,
-        volume: VolumeIndex,
-        mut after: Option<ReplicaKey>,
-    ) -> Option<ReplicaKey> {
-        loop {
-            let state = self.state();
-            let slice = state.inventory.slice_after(after, SLICE.get());
-            let is_one = |(key, replica): &&(ReplicaKey, Replica)| {
-                replica.volume == volume && state.inventory.is_withdrawn(*key)
-            };
-            if let Some((key, _)) = slice.iter().find(is_one) {
-                return Some(*key);
-            }
-            after = Some(slice.last()?.0);
-        }
-    }
-
+impl Replicas {
     /// Verifies a withdrawn replica and, if it is intact, includes it in block reports again. Blocks while it reads the
     /// whole replica.
     ///
     /// # Errors
     ///
     /// Returns [`StoreError::Damaged`] if the replica is corrupt. Other errors mean that it could not be checked.
-    pub(crate) fn restore_withdrawn(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
+    pub(crate) fn restore_withdrawn(&self, key: ReplicaKey) -> Result<(), StoreError> {
         self.verify(key, None)?;
-        self.state().inventory.restore_withdrawn(key);
+        self.map.lock().inventory.restore_withdrawn(key);
         Ok(())
+    }
+
+    /// Stops counting a replica whose file at `path` is [inaccessible](crate::blocks::is_inaccessible). Returns the
+    /// error to report.
+    pub(super) fn withdraw_inaccessible(
+        &self,
+        key: ReplicaKey,
+        path: &Path,
+        cause: &io::Error,
+    ) -> StoreError {
+        let replica = match self.map.find(key) {
+            Ok(replica) => replica,
+            Err(failure) => return failure,
+        };
+        let volume = self.disks.volume(replica.volume);
+        let why = if cause.kind() == io::ErrorKind::PermissionDenied {
+            volume.disk().explain_denial(path, volume.layout().root())
+        } else {
+            format!("{}: {cause}; check the file system and its mount", path.display())
+        };
+        let mut denied = volume.denied();
+        denied.keys.insert(key);
+        denied.why.clone_from(&why);
+        if self.map.lock().inventory.withdraw(key) {
+            error!(%key, why, "a replica is inaccessible, and does not count until that is fixed");
+            if let Some(slot) = replica.packed {
+                self.disks.storage(replica.volume).packs.suspect(slot.pack);
+            }
+        }
+        StoreError::Inaccessible { key, why }
+    }
+
+    /// Returns an inaccessible replica of `volume` to service if it verifies. Performs blocking I/O.
+    pub(crate) fn retry_denied(&self, volume: &Volume, key: ReplicaKey) {
+        let is_waiting = || {
+            let inventory = &self.map.lock().inventory;
+            inventory.is_withdrawn(key)
+                && inventory.get(key).is_some_and(|it| it.volume == volume.index())
+        };
+        let is_intact = is_waiting() && self.verify(key, None).is_ok();
+        let mut denied = volume.denied();
+        // The replicas of a failed directory stay withdrawn.
+        if is_intact && !volume.has_failed() && self.map.lock().inventory.restore_withdrawn(key) {
+            info!(%key, "a replica is accessible again");
+        }
+        if !is_waiting() {
+            denied.keys.remove(&key);
+        }
+        if denied.keys.is_empty() && !volume.has_failed() {
+            denied.why.clear();
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::sync::Arc;
+
+    use crate::blocks::store::BlockStore;
     use crate::engine::outbox::ReplicaEvent;
+    use crate::engine::replica::VolumeIndex;
     use crate::testing::cluster::key;
     use crate::testing::{bytes, healthy_disk, open_store, store_block};
 
     fn listed(store: &BlockStore) -> Vec<u64> {
         let buckets: Vec<u32> = (0..1024).collect();
-        let listed = store.state().inventory.list_buckets(&buckets);
+        let listed = store.map.lock().inventory.list_buckets(&buckets);
         listed.into_values().flatten().map(|replica| replica.block.0).collect()
     }
 
@@ -92,9 +109,9 @@ mod tests {
         for block in 1..=3 {
             store_block(&store, key(block), &bytes(100), true);
         }
-        assert_eq!(store.withdraw_replicas(VolumeIndex(0)), 3);
-        assert_eq!(store.withdraw_replicas(VolumeIndex(0)), 0);
-        assert_eq!(store.withdraw_replicas(VolumeIndex(1)), 0);
+        assert_eq!(store.map.withdraw_replicas(VolumeIndex(0)), 3);
+        assert_eq!(store.map.withdraw_replicas(VolumeIndex(0)), 0);
+        assert_eq!(store.map.withdraw_replicas(VolumeIndex(1)), 0);
         Fixture { dir, store }
     }
 
@@ -102,24 +119,24 @@ mod tests {
     fn replicas_on_a_failed_volume_are_not_listed_but_stay_readable() {
         let Fixture { store, dir: _dir } = taken_out();
         assert_eq!(listed(&store), [0_u64; 0]);
-        assert!(store.state().inventory.root().is_empty());
-        assert!(store.open(key(2)).is_ok());
-        assert_eq!(store.state().inventory.quarantined_count(), 0);
+        assert!(store.map.lock().inventory.root().is_empty());
+        assert!(store.replicas.open(key(2)).is_ok());
+        assert_eq!(store.map.lock().inventory.quarantined_count(), 0);
     }
 
     #[test]
     fn a_withdrawn_replica_is_listed_again_if_it_is_intact_and_not_deleted() {
         let Fixture { store, dir } = taken_out();
-        assert!(store.drop_bad_replica(key(1)).unwrap());
+        assert!(store.replicas.drop_bad_replica(key(1)).unwrap());
         let data = dir.path().join("blocks/03/0000000000000003_1_100.data");
         std::fs::write(data, [0; 100]).unwrap();
         let mut after = None;
-        while let Some(next) = store.next_withdrawn(VolumeIndex(0), after) {
-            _ = store.restore_withdrawn(next);
+        while let Some(next) = store.map.next_withdrawn(VolumeIndex(0), after) {
+            _ = store.replicas.restore_withdrawn(next);
             after = Some(next);
         }
         assert_eq!(listed(&store), [2]);
-        let events = store.pending_reports().take(std::time::Duration::ZERO, 10).events;
+        let events = store.reports.take(std::time::Duration::ZERO, 10).events;
         let bad = |event: &ReplicaEvent| matches!(event, ReplicaEvent::Bad { .. });
         assert_eq!(events[0], (key(1), ReplicaEvent::Dropped));
         assert!(events[1].0 == key(3) && bad(&events[1].1), "{events:?}");
@@ -128,8 +145,8 @@ mod tests {
     #[test]
     fn a_replica_deleted_on_a_failed_volume_keeps_its_files_and_returns_after_a_restart() {
         let Fixture { store, dir } = taken_out();
-        assert!(store.drop_bad_replica(key(1)).unwrap());
-        assert!(store.open(key(1)).is_err());
+        assert!(store.replicas.drop_bad_replica(key(1)).unwrap());
+        assert!(store.replicas.open(key(1)).is_err());
         drop(store);
         let store = open_store(healthy_disk(), &[dir.path()]);
         assert_eq!(listed(&store), [1, 2, 3]);
@@ -140,7 +157,7 @@ mod tests {
         let Fixture { store, dir: _dir } = taken_out();
         store_block(&store, key(2), &bytes(100), true);
         assert_eq!(listed(&store), [2]);
-        assert!(store.verify(key(2), None).is_ok());
-        assert_eq!(store.state().inventory.withdrawn_count(), 2);
+        assert!(store.replicas.verify(key(2), None).is_ok());
+        assert_eq!(store.map.lock().inventory.withdrawn_count(), 2);
     }
 }

@@ -30,7 +30,7 @@ fn with_replica() -> (TempDir, PathBuf, PathBuf) {
 fn rescan(root: &Path) -> Scan {
     let dirs = [root.to_owned()];
     let (volumes, _) = open_directories(&Seams::system(), &dirs, 0).unwrap();
-    scan(&volumes[0]).unwrap()
+    scan(&Storage::of(&volumes[0])).unwrap()
 }
 
 fn state_of(scan: &Scan) -> Option<ReplicaState> {
@@ -203,17 +203,17 @@ fn an_unsynced_replica_found_at_startup_is_verified_before_it_is_finalized() {
         .unwrap();
     let store = open_store(disk.handle(), &[dir.path()]);
     for key in [key, other] {
-        let replica = store.state().inventory.get(key).unwrap();
+        let replica = store.map.lock().inventory.get(key).unwrap();
         assert_eq!(replica.state, ReplicaState::Unsynced);
     }
-    store.queue_found_unsynced(vec![key, other]);
-    assert_eq!(store.deferred_syncs().unverified(), 2);
-    store.sync_all_deferred();
-    assert_eq!(store.deferred_syncs().unverified(), 0);
-    assert_eq!(store.state().inventory.get(key).unwrap().state, ReplicaState::Final);
-    assert_eq!(store.state().inventory.get(other).unwrap().state, ReplicaState::Quarantined);
+    store.deferred_syncs.queue_found_unsynced(vec![key, other]);
+    assert_eq!(store.deferred_syncs.unverified(), 2);
+    store.deferred_syncs.sync_all_deferred();
+    assert_eq!(store.deferred_syncs.unverified(), 0);
+    assert_eq!(store.map.lock().inventory.get(key).unwrap().state, ReplicaState::Final);
+    assert_eq!(store.map.lock().inventory.get(other).unwrap().state, ReplicaState::Quarantined);
     assert!(dir.path().join("blocks/02/0000000000000002_1_100000.side").exists());
-    let events = store.pending_reports().take(std::time::Duration::ZERO, 10).events;
+    let events = store.reports.take(std::time::Duration::ZERO, 10).events;
     assert!(matches!(&events[..], [(bad, ReplicaEvent::Bad { .. })] if *bad == other));
 }
 
@@ -346,14 +346,14 @@ fn a_crash_at_any_step_of_publishing_leaves_the_whole_replica_or_an_open_block()
         copy_tree(dir.path(), copy.path());
         drop((partial, store));
         let store = open_store(healthy_disk(), &[copy.path()]);
-        let found = store.verify(KEY, None);
+        let found = store.replicas.verify(KEY, None);
         if ["rename data", "rename side", "done"].contains(&step) {
             found.unwrap();
         } else {
             assert!(matches!(found, Err(StoreError::NotFound { .. })), "{step}: {found:?}");
             let open = BTreeSet::from(["writing/00000000000001ab_4@0.data".to_owned()]);
             assert_eq!(files(copy.path()), open, "{step}");
-            let readable = store.open_to_read(KEY, 70_000).unwrap();
+            let readable = store.replicas.open_to_read(KEY, 70_000).unwrap();
             readable.proof(70_000, 0..2).unwrap();
         }
     }

@@ -6,19 +6,21 @@
 //! anything, and after a failed sync the disk may hold less than a read returns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use doldam_runtime::disk::OpenMode;
 use doldam_runtime::limit::Limit;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::blocks::StoreError;
+use crate::blocks::disks::Disks;
+use crate::blocks::files::is_gone;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
-use crate::blocks::store::BlockStore;
+use crate::blocks::map::ReplicaMap;
+use crate::blocks::replicas::Replicas;
 use crate::blocks::volume::Volume;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
@@ -26,9 +28,11 @@ use crate::engine::startup_plan::Place;
 /// The most unsynced replicas that may be queued. Beyond this, writers sync immediately.
 const WAITING_MAX: Limit = Limit::new("datanode.deferred_syncs", 1024);
 
-/// The queue of replicas that wait for a deferred sync.
-#[derive(Debug, Default)]
+/// Queues the replicas that wait for a deferred sync, and syncs them.
 pub(crate) struct DeferredSyncs {
+    pub(super) disks: Arc<Disks>,
+    pub(super) map: Arc<ReplicaMap>,
+    pub(super) replicas: Arc<Replicas>,
     waiting: Mutex<VecDeque<DeferredSync>>,
     /// The number of queued replicas that count against `WAITING_MAX`: those not found at start-up.
     bare: AtomicUsize,
@@ -57,6 +61,23 @@ impl DeferredSync {
 }
 
 impl DeferredSyncs {
+    pub(in crate::blocks) fn new(
+        disks: &Arc<Disks>,
+        map: &Arc<ReplicaMap>,
+        replicas: &Arc<Replicas>,
+    ) -> Self {
+        Self {
+            disks: Arc::clone(disks),
+            map: Arc::clone(map),
+            replicas: Arc::clone(replicas),
+            waiting: Mutex::default(),
+            bare: AtomicUsize::new(0),
+            unverified: Mutex::default(),
+            doubtful: Mutex::default(),
+            arrived: Notify::new(),
+        }
+    }
+
     /// Returns whether another replica may be queued instead of being synced immediately.
     pub(crate) fn has_room(&self) -> bool {
         self.bare.load(Ordering::Relaxed) < WAITING_MAX.get()
@@ -64,12 +85,12 @@ impl DeferredSyncs {
 
     /// Returns whether a sync of the replica failed or may have failed, in which case it must be rewritten to new
     /// files.
-    pub(crate) fn is_doubtful(&self, key: ReplicaKey) -> bool {
+    pub(super) fn is_doubtful(&self, key: ReplicaKey) -> bool {
         self.doubtful.lock().contains(&key)
     }
 
     /// Clears the replica's failed-sync mark after it has been rewritten to new files.
-    pub(crate) fn trust(&self, key: ReplicaKey) {
+    pub(super) fn trust(&self, key: ReplicaKey) {
         self.doubtful.lock().remove(&key);
     }
 
@@ -112,23 +133,21 @@ impl DeferredSyncs {
         self.bare.fetch_add(bare, Ordering::Relaxed);
         self.waiting.lock().append(&mut batch);
     }
-}
 
-impl BlockStore {
     /// Queues the replicas that start-up found unsynced, to be verified and synced.
     pub(crate) fn queue_found_unsynced(&self, found: impl IntoIterator<Item = ReplicaKey>) {
         let is_unsynced = |key: &ReplicaKey| {
-            self.find(*key).is_ok_and(|held| held.state == ReplicaState::Unsynced)
+            self.map.find(*key).is_ok_and(|held| held.state == ReplicaState::Unsynced)
         };
         for key in found.into_iter().filter(is_unsynced) {
-            self.deferred_syncs().doubtful.lock().insert(key);
-            self.deferred_syncs().push(key, true);
+            self.doubtful.lock().insert(key);
+            self.push(key, true);
         }
     }
 
     /// Syncs all queued replicas sequentially.
     #[cfg(test)]
-    pub(crate) fn sync_all_deferred(self: &Arc<Self>) {
+    pub(crate) fn sync_all_deferred(&self) {
         for (index, batch) in self.take_deferred(u64::MAX) {
             let synced = self.sync_part(batch);
             self.confirm(index, synced);
@@ -144,14 +163,14 @@ impl BlockStore {
         found_bytes: u64,
     ) -> BTreeMap<VolumeIndex, VecDeque<DeferredSync>> {
         let mut batches: BTreeMap<VolumeIndex, VecDeque<DeferredSync>> = BTreeMap::new();
-        let waiting = self.deferred_syncs().take();
+        let waiting = self.take();
         let mut taken: BTreeMap<VolumeIndex, u64> = BTreeMap::new();
         let mut rest = VecDeque::new();
-        let state = self.state();
+        let state = self.map.lock();
         for late in waiting {
             let Some(held) = state.inventory.get(late.key) else {
-                self.deferred_syncs().unverified.lock().remove(&late.key);
-                self.deferred_syncs().doubtful.lock().remove(&late.key);
+                self.unverified.lock().remove(&late.key);
+                self.doubtful.lock().remove(&late.key);
                 continue;
             };
             if late.verify_first {
@@ -165,23 +184,20 @@ impl BlockStore {
             batches.entry(held.volume).or_default().push_back(late);
         }
         drop(state);
-        self.deferred_syncs().put_back(rest);
+        self.put_back(rest);
         batches
     }
 
     /// Syncs the files of the replicas in `part`, and returns those that are ready to be [confirmed](Self::confirm).
     /// Performs blocking I/O.
-    pub(crate) fn sync_part(
-        self: &Arc<Self>,
-        part: VecDeque<DeferredSync>,
-    ) -> Vec<(ReplicaKey, Replica)> {
+    pub(crate) fn sync_part(&self, part: VecDeque<DeferredSync>) -> Vec<(ReplicaKey, Replica)> {
         let mut synced: Vec<(ReplicaKey, Replica)> = Vec::new();
         for late in part {
             let key = late.key;
-            let on_silent = |held: Replica| self.volume(held.volume).is_unresponsive();
-            let verified = if self.find(key).is_ok_and(on_silent) {
+            let on_silent = |held: Replica| self.disks.volume(held.volume).is_unresponsive();
+            let verified = if self.map.find(key).is_ok_and(on_silent) {
                 None // I/O on an unresponsive data directory could block forever.
-            } else if late.verify_first || self.deferred_syncs().is_doubtful(key) {
+            } else if late.verify_first || self.is_doubtful(key) {
                 Some(self.verify_or_rewrite(key))
             } else {
                 Some(Ok(()))
@@ -189,12 +205,12 @@ impl BlockStore {
             if let Some(Err(failure)) = &verified
                 && (matches!(failure, StoreError::BeingWritten { .. }) || failure.is_transient())
             {
-                self.deferred_syncs().add(late);
+                self.add(late);
                 continue;
             }
             // The replica no longer counts as unverified, because the namenode will learn of any failure: a corrupt
             // replica is quarantined, and a failed data directory is reported.
-            self.deferred_syncs().unverified.lock().remove(&key);
+            self.unverified.lock().remove(&key);
             match verified {
                 Some(Ok(())) => {}
                 Some(Err(failure)) => {
@@ -204,7 +220,7 @@ impl BlockStore {
                 None => continue,
             }
             // A replica that was deleted, quarantined or replaced in the meantime needs no sync.
-            let Some(replica) = self.find(key).ok().filter(|it| it.packed.is_none()) else {
+            let Some(replica) = self.map.find(key).ok().filter(|it| it.packed.is_none()) else {
                 continue;
             };
             match self.sync_files(key, replica) {
@@ -216,22 +232,19 @@ impl BlockStore {
     }
 
     /// Verifies a replica, and rewrites it to new files if an earlier sync may have failed.
-    fn verify_or_rewrite(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
-        if !self.deferred_syncs().is_doubtful(key) {
-            return self.verify(key, None);
+    fn verify_or_rewrite(&self, key: ReplicaKey) -> Result<(), StoreError> {
+        if !self.is_doubtful(key) {
+            return self.replicas.verify(key, None);
         }
         match self.rewrite_after_failed_sync(key) {
             Err(failure) if failure.is_full() => {
-                self.verify(key, None)?;
+                self.replicas.verify(key, None)?;
                 // There is no space to rewrite the replica, so sync its old files, which is usually enough. A sync that
                 // succeeds after a failed one proves nothing, so the replica stays marked as unsynced for the next
                 // start-up.
-                let replica = self.find(key)?;
+                let replica = self.map.find(key)?;
                 if self.sync_files(key, replica).is_ok() {
-                    let volume = self.volume(replica.volume);
-                    _ = volume
-                        .disk()
-                        .sync_dir(&volume.layout().directory(Place::Blocks, key.block));
+                    _ = self.disks.storage(replica.volume).files.sync_names(key.block);
                 }
                 Err(failure)
             }
@@ -248,60 +261,29 @@ impl BlockStore {
     /// # Errors
     ///
     /// Fails if the replica's files cannot be synced.
-    pub(crate) fn settle(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
-        let replica = self.find(key)?;
+    pub(crate) fn settle(&self, key: ReplicaKey) -> Result<(), StoreError> {
+        let replica = self.map.find(key)?;
         if replica.state != ReplicaState::Unsynced {
             return Ok(());
         }
-        let volume = self.volume(replica.volume);
+        let volume = self.disks.volume(replica.volume);
         let name = ReplicaName::whole(key, replica.length);
-        let path = |kind| volume.layout().file(Place::Blocks, &name, kind);
         if volume.has_failed() {
+            let path = volume.layout().file(Place::Blocks, &name, FileKind::Data);
             let cause = std::io::Error::other("its data directory failed");
-            return Err(StoreError::disk(path(FileKind::Data), "syncing a replica")(cause));
+            return Err(StoreError::disk(path, "syncing a replica")(cause));
         }
-        if self.deferred_syncs().is_doubtful(key) {
+        if self.is_doubtful(key) {
             self.rewrite_after_failed_sync(key)?;
         }
-        let synced = sync_file(volume, &path(FileKind::Data)).and_then(|()| {
-            // The deferred sync may be renaming the sidecar concurrently, so try its final name too.
-            match sync_file(volume, &path(FileKind::UnsyncedSide)) {
-                Err(failure) if is_gone(&failure) => sync_file(volume, &path(FileKind::Side)),
-                synced => synced,
-            }
-        });
-        let directory = volume.layout().directory(Place::Blocks, key.block);
-        let named = synced.and_then(|()| {
-            let synced = volume.disk().sync_dir(&directory);
-            synced.map_err(StoreError::disk(&directory, "syncing a directory"))
-        });
-        let (old, new) = (path(FileKind::UnsyncedSide), path(FileKind::Side));
-        let confirmed = named.and_then(|()| match volume.disk().rename(&old, &new) {
-            Err(cause) if cause.kind() != std::io::ErrorKind::NotFound => {
-                Err(StoreError::disk(old, "confirming a replica")(cause))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        });
+        let confirmed = self.disks.storage(replica.volume).files.settle(&name);
         confirmed.inspect_err(|failure| self.note_sync_failure(key, replica, failure))?;
-        self.set_final(key);
+        self.map.set_final(key);
         Ok(())
-    }
-
-    /// Marks a replica as synced in the inventory, once its files and their directory entries are durable.
-    fn set_final(&self, key: ReplicaKey) {
-        let mut state = self.state();
-        let unsynced = |held: Replica| held.state == ReplicaState::Unsynced;
-        if state.inventory.get(key).is_some_and(unsynced) {
-            state.inventory.set_state(key, ReplicaState::Final);
-        }
     }
 
     fn sync_files(&self, key: ReplicaKey, replica: Replica) -> Result<(), StoreError> {
-        let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
-        for kind in [FileKind::Data, FileKind::UnsyncedSide] {
-            sync_file(volume, &volume.layout().file(Place::Blocks, &name, kind))?;
-        }
-        Ok(())
+        self.disks.storage(replica.volume).files.sync(&ReplicaName::whole(key, replica.length))
     }
 
     /// Finishes the sync of replicas whose files are already synced: syncs each of their directories once, and then
@@ -310,19 +292,15 @@ impl BlockStore {
     /// This order ensures that a final name always implies durable data, so start-up can trust the name however the
     /// previous process ended. If a power failure undoes the rename, the `.unsynced` name only causes the replica to be
     /// verified again.
-    pub(crate) fn confirm(
-        self: &Arc<Self>,
-        index: VolumeIndex,
-        synced: Vec<(ReplicaKey, Replica)>,
-    ) {
+    pub(crate) fn confirm(&self, index: VolumeIndex, synced: Vec<(ReplicaKey, Replica)>) {
         let dir_of = |key: ReplicaKey, replica: Replica| {
-            self.volume(replica.volume).layout().directory(Place::Blocks, key.block)
+            self.disks.volume(replica.volume).layout().directory(Place::Blocks, key.block)
         };
         let directories: BTreeSet<PathBuf> =
             synced.iter().map(|(key, replica)| dir_of(*key, *replica)).collect();
         let mut failed: BTreeSet<PathBuf> = BTreeSet::new();
         for directory in directories {
-            let volume = self.volume(index);
+            let volume = self.disks.volume(index);
             if let Err(cause) = volume.disk().sync_dir(&directory) {
                 let failure = StoreError::disk(&directory, "syncing a directory")(cause);
                 warn!(%failure, "a deferred sync failed");
@@ -331,23 +309,18 @@ impl BlockStore {
             }
         }
         for (key, replica) in synced {
-            let volume = self.volume(replica.volume);
+            let volume = self.disks.volume(replica.volume);
             if failed.contains(&dir_of(key, replica)) {
                 self.sync_again(key, volume);
                 continue;
             }
             let name = ReplicaName::whole(key, replica.length);
-            let path = |kind| volume.layout().file(Place::Blocks, &name, kind);
-            let (old, new) = (path(FileKind::UnsyncedSide), path(FileKind::Side));
-            match volume.disk().rename(&old, &new) {
+            match self.disks.storage(replica.volume).files.confirm(&name) {
                 Ok(()) => {
-                    self.set_final(key);
-                    self.remove_superseded_open(key);
+                    self.map.set_final(key);
+                    self.replicas.remove_superseded_open(key);
                 }
-                Err(cause) => {
-                    let failure = StoreError::disk(old, "confirming a replica")(cause);
-                    self.note_sync_failure(key, replica, &failure);
-                }
+                Err(failure) => self.note_sync_failure(key, replica, &failure),
             }
         }
     }
@@ -356,8 +329,8 @@ impl BlockStore {
         // Missing files mean that the replica was deleted in the meantime, not that the data directory has failed.
         if !is_gone(failure) {
             warn!(%failure, "a deferred sync failed");
-            let volume = self.volume(replica.volume);
-            self.deferred_syncs().doubtful.lock().insert(key);
+            let volume = self.disks.volume(replica.volume);
+            self.doubtful.lock().insert(key);
             volume.note_error(failure);
             self.sync_again(key, volume);
         }
@@ -366,31 +339,20 @@ impl BlockStore {
     /// Queues a replica whose sync has failed, unless the error has made its data directory a failed one.
     fn sync_again(&self, key: ReplicaKey, volume: &Volume) {
         if !volume.has_failed() {
-            self.deferred_syncs().push(key, false);
+            self.push(key, false);
         }
     }
-}
-
-/// Syncs the contents of a replica's file, but not its directory entry.
-fn sync_file(volume: &Volume, path: &Path) -> Result<(), StoreError> {
-    let opened = volume.disk().open(path, OpenMode::Read);
-    let file = opened.map_err(StoreError::disk(path, "opening a replica to sync it"))?;
-    file.sync_data().map_err(StoreError::disk(path, "syncing a replica"))
-}
-
-fn is_gone(failure: &StoreError) -> bool {
-    matches!(failure, StoreError::Disk { source, .. }
-        if source.kind() == std::io::ErrorKind::NotFound)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::blocks::store::BlockStore;
     use crate::testing::cluster::key;
     use crate::testing::{Operation, UnreliableDisk, bytes, open_store, store_block};
 
     fn state_of(store: &BlockStore, block: u64) -> Option<ReplicaState> {
-        store.state().inventory.get(key(block)).map(|held| held.state)
+        store.map.lock().inventory.get(key(block)).map(|held| held.state)
     }
 
     #[test]
@@ -398,13 +360,14 @@ mod tests {
         let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         for block in 0..WAITING_MAX.get() as u64 {
-            store.deferred_syncs().push(key(1000 + block), false);
+            store.deferred_syncs.push(key(1000 + block), false);
         }
         let before = disk.syncs();
         store_block(&store, key(1), &bytes(10), false);
         assert_eq!(state_of(&store, 1), Some(ReplicaState::Final));
         assert_eq!(disk.syncs() - before, 3);
-        store.sync_all_deferred(); // This empties the queue, because replicas that do not exist need no sync.
+        // This empties the queue, because replicas that do not exist need no sync.
+        store.deferred_syncs.sync_all_deferred();
         store_block(&store, key(2), &bytes(10), false);
         assert_eq!(state_of(&store, 2), Some(ReplicaState::Unsynced));
     }
@@ -416,10 +379,10 @@ mod tests {
         (1..=3).for_each(|block| store_block(&store, key(block), &bytes(10), false));
         drop(store);
         let store = open_store(disk.handle(), &[dir.path()]);
-        store.queue_found_unsynced((1..=3).map(key));
+        store.deferred_syncs.queue_found_unsynced((1..=3).map(key));
         store_block(&store, key(4), &bytes(10), false);
         let taken = |found_bytes| -> Vec<ReplicaKey> {
-            let batches = store.take_deferred(found_bytes);
+            let batches = store.deferred_syncs.take_deferred(found_bytes);
             batches.into_values().flatten().map(|late| late.key).collect()
         };
         assert_eq!(taken(15), [1, 2, 4].map(key));
@@ -435,7 +398,7 @@ mod tests {
             store_block(&store, key(block), &bytes(10), false);
         }
         let before = disk.syncs();
-        store.sync_all_deferred();
+        store.deferred_syncs.sync_all_deferred();
         assert_eq!(disk.syncs() - before, 3 * 2 + 1);
         assert_eq!(state_of(&store, 129), Some(ReplicaState::Final));
     }
@@ -447,11 +410,11 @@ mod tests {
             let fixture = crate::testing::open::fixture();
             store_block(&fixture.store, key(1), &bytes(10), false);
             fixture.disk.fail(operation, path, EMFILE);
-            fixture.store.sync_all_deferred();
-            fixture.store.sync_all_deferred();
+            fixture.store.deferred_syncs.sync_all_deferred();
+            fixture.store.deferred_syncs.sync_all_deferred();
             assert_eq!(state_of(&fixture.store, 1), Some(ReplicaState::Unsynced));
             fixture.disk.heal();
-            fixture.store.sync_all_deferred();
+            fixture.store.deferred_syncs.sync_all_deferred();
             assert_eq!(state_of(&fixture.store, 1), Some(ReplicaState::Final), "{operation:?}");
         }
     }
@@ -463,12 +426,12 @@ mod tests {
             let store = open_store(disk.handle(), &[dir.path()]);
             store_block(&store, key(1), &bytes(10), false);
             disk.fail(operation, path, 5);
-            store.sync_all_deferred();
+            store.deferred_syncs.sync_all_deferred();
             assert_eq!(state_of(&store, 1), Some(ReplicaState::Unsynced), "{operation:?}");
-            assert!(store.volumes()[0].has_failed());
+            assert!(store.disks.volumes()[0].has_failed());
             disk.heal();
             // The replica is still readable from the page cache, even if it did not reach the disk.
-            store.verify(key(1), None).unwrap();
+            store.replicas.verify(key(1), None).unwrap();
         }
     }
 }

@@ -10,19 +10,19 @@
 //! overwritten either: an append may share them, and file systems differ in how they treat ranges that failed to write.
 
 use std::path::Path;
-use std::sync::Arc;
 
+use super::deferred::DeferredSyncs;
 use crate::blocks::StoreError;
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
-use crate::blocks::store::{BlockStore, Claim};
+use crate::blocks::map::claim::Claim;
 use crate::blocks::write::partial::{create_replacing, remove_unfinished};
 use crate::engine::open_blocks::Claimed;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
-impl BlockStore {
-    /// Verifies a [doubtful](super::deferred::DeferredSyncs::is_doubtful) replica, whose earlier sync may have failed,
+impl DeferredSyncs {
+    /// Verifies a [doubtful](Self::is_doubtful) replica, whose earlier sync may have failed,
     /// and replaces its files with new copies. The new files are synced, but their directory entries are not.
     ///
     /// The rewrite requires free space beyond the reserve, because replacing a file that is shared with a clone frees
@@ -33,21 +33,18 @@ impl BlockStore {
     /// # Errors
     ///
     /// Fails if the replica is claimed, corrupt or deleted, or if the disk is full or returns an error.
-    pub(crate) fn rewrite_after_failed_sync(
-        self: &Arc<Self>,
-        key: ReplicaKey,
-    ) -> Result<(), StoreError> {
+    pub(super) fn rewrite_after_failed_sync(&self, key: ReplicaKey) -> Result<(), StoreError> {
         let (replica, _claim) = {
-            let mut state = self.state();
+            let mut state = self.map.lock();
             let replica = state.inventory.get(key).ok_or(StoreError::NotFound { key })?;
             let taken = state.open.take(key, Claimed::Taken);
             taken.map_err(|refusal| StoreError::refused(key, refusal))?;
-            (replica, Claim::held(Arc::clone(self), key))
+            (replica, Claim::held(&self.map, key))
         };
-        if replica.state != ReplicaState::Unsynced || !self.deferred_syncs().is_doubtful(key) {
+        if replica.state != ReplicaState::Unsynced || !self.is_doubtful(key) {
             return Ok(()); // Another thread has just rewritten the replica.
         }
-        let volume = self.volume(replica.volume);
+        let volume = self.disks.volume(replica.volume);
         let (needed, available) = (replica.length, volume.space().available);
         let _room = volume.reserve(needed).ok_or(StoreError::NoSpace { needed, available })?;
         // This temporary name includes the length, so it cannot collide with a re-replication's `.copy` file.
@@ -60,7 +57,7 @@ impl BlockStore {
         };
         let written = ReplicaData::create(volume, &aside).map_err(failed).and_then(|data| {
             let write = |offset, bytes: &[u8]| data.write_all_at(bytes, offset).map_err(failed);
-            let sidecar = self.verify_each(key, None, write)?.sidecar();
+            let sidecar = self.replicas.verify_each(key, None, write)?.sidecar();
             data.sync_data().map_err(failed)?;
             self.replace_replica_file(key, replica, &aside, FileKind::Data)?;
 
@@ -69,8 +66,8 @@ impl BlockStore {
             self.replace_replica_file(key, replica, &aside, FileKind::UnsyncedSide)
         });
         written.inspect_err(|_| remove_unfinished(volume, &aside))?;
-        self.evict_handle(key); // The handle cache still refers to the old files.
-        self.deferred_syncs().trust(key);
+        self.map.evict_handle(key); // The handle cache still refers to the old files.
+        self.trust(key);
         Ok(())
     }
 
@@ -82,10 +79,12 @@ impl BlockStore {
         new: &Path,
         kind: FileKind,
     ) -> Result<(), StoreError> {
-        let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
+        let (volume, name) =
+            (self.disks.volume(replica.volume), ReplicaName::whole(key, replica.length));
         let old = volume.layout().file(Place::Blocks, &name, kind);
-        let is_held = || self.state().inventory.get(key) == Some(replica);
-        let _moving = self.quarantining(replica.volume); // Blocks quarantining until the rename is done.
+        let is_held = || self.map.lock().inventory.get(key) == Some(replica);
+        // Blocks quarantining until the rename is done.
+        let _moving = self.disks.storage(replica.volume).files.quarantining();
         if !is_held() {
             return Err(StoreError::NotFound { key });
         }

@@ -8,22 +8,19 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::Arc;
 
 use doldam_runtime::disk::{DirEntry, Disk};
-use tracing::{error, info};
+use parking_lot::MutexGuard;
 
 use super::Volume;
-use crate::blocks::StoreError;
-use crate::blocks::store::BlockStore;
 use crate::engine::replica::ReplicaKey;
 
 /// The inaccessible replicas of one data directory.
 #[derive(Debug, Default)]
-pub(super) struct Denied {
-    keys: BTreeSet<ReplicaKey>,
+pub(in crate::blocks) struct Denied {
+    pub(in crate::blocks) keys: BTreeSet<ReplicaKey>,
     /// The latest cause, with its cure.
-    pub(super) why: String,
+    pub(in crate::blocks) why: String,
     /// The replica that was last tried again.
     tried: Option<ReplicaKey>,
 }
@@ -63,6 +60,11 @@ impl Volume {
         }
     }
 
+    /// Locks the inaccessible replicas. Do this before locking the replica map.
+    pub(in crate::blocks) fn denied(&self) -> MutexGuard<'_, Denied> {
+        self.denied.lock()
+    }
+
     /// Returns the number of inaccessible replicas, and why they or the whole directory are inaccessible.
     pub(crate) fn denial(&self) -> (u64, String) {
         let denied = self.denied.lock();
@@ -82,59 +84,6 @@ impl Volume {
             denied.keys.range((start, Bound::Unbounded)).take(max).copied().collect();
         denied.tried = keys.last().copied().filter(|_| keys.len() == max);
         keys
-    }
-}
-
-impl BlockStore {
-    /// Stops counting a replica whose file at `path` is [inaccessible](crate::blocks::is_inaccessible). Returns the
-    /// error to report.
-    pub(in crate::blocks) fn withdraw_inaccessible(
-        &self,
-        key: ReplicaKey,
-        path: &Path,
-        cause: &io::Error,
-    ) -> StoreError {
-        let replica = match self.find(key) {
-            Ok(replica) => replica,
-            Err(failure) => return failure,
-        };
-        let volume = self.volume(replica.volume);
-        let why = if cause.kind() == io::ErrorKind::PermissionDenied {
-            volume.disk.explain_denial(path, volume.layout.root())
-        } else {
-            format!("{}: {cause}; check the file system and its mount", path.display())
-        };
-        let mut denied = volume.denied.lock();
-        denied.keys.insert(key);
-        denied.why.clone_from(&why);
-        if self.state().inventory.withdraw(key) {
-            error!(%key, why, "a replica is inaccessible, and does not count until that is fixed");
-            if let Some(slot) = replica.packed {
-                volume.packs.suspect(slot.pack);
-            }
-        }
-        StoreError::Inaccessible { key, why }
-    }
-
-    /// Returns an inaccessible replica of `volume` to service if it verifies. Performs blocking I/O.
-    pub(crate) fn retry_denied(self: &Arc<Self>, volume: &Volume, key: ReplicaKey) {
-        let is_waiting = || {
-            let inventory = &self.state().inventory;
-            inventory.is_withdrawn(key)
-                && inventory.get(key).is_some_and(|it| it.volume == volume.index)
-        };
-        let is_intact = is_waiting() && self.verify(key, None).is_ok();
-        let mut denied = volume.denied.lock();
-        // The replicas of a failed directory stay withdrawn.
-        if is_intact && !volume.has_failed() && self.state().inventory.restore_withdrawn(key) {
-            info!(%key, "a replica is accessible again");
-        }
-        if !is_waiting() {
-            denied.keys.remove(&key);
-        }
-        if denied.keys.is_empty() && !volume.has_failed() {
-            denied.why.clear();
-        }
     }
 }
 

@@ -1,9 +1,8 @@
-//! The file system under a data directory: its reserve, its inodes, and the other data directories that share it.
+//! The file system under a data directory: its id, its reserve and its inodes.
 
-use doldam_runtime::disk::{Inodes, Space};
+use doldam_runtime::disk::Inodes;
 
 use super::Volume;
-use crate::blocks::store::BlockStore;
 use crate::config::{RESERVE_BYTES_DEFAULT, RESERVE_PERCENT_MAX};
 
 /// The number of inodes that new blocks must leave free, capped at [`RESERVE_PERCENT_MAX`] percent of all inodes.
@@ -12,6 +11,11 @@ const INODE_RESERVE: u64 = 1024;
 const INODES_PER_REPLICA: u64 = 2;
 
 impl Volume {
+    /// Returns the id of the file system, if it is known.
+    pub(in crate::blocks) fn file_system_id(&self) -> Option<u64> {
+        self.file_system_id
+    }
+
     /// Returns the space to keep free on a disk of `capacity` bytes.
     pub(super) fn reserve_on(&self, capacity: u64) -> u64 {
         match self.reserve_bytes {
@@ -30,18 +34,6 @@ impl Volume {
         } else if reserve < self.reserve_bytes {
             tracing::info!(%directory, reserve, "the default `reserve_bytes` is capped on this small disk");
         }
-    }
-}
-
-impl BlockStore {
-    /// Returns the space to report for `volume`. Healthy directories on the same file system report equal shares of it,
-    /// so that the datanode's total counts it once.
-    pub(crate) fn reported_space(&self, volume: &Volume) -> Space {
-        let space = volume.seen_space();
-        let Some(id) = volume.file_system_id else { return space };
-        let same = self.volumes().into_iter().filter(|other| other.file_system_id == Some(id));
-        let directories = same.filter(|other| !other.has_failed()).count().max(1) as u64;
-        Space { total: space.total / directories, available: space.available / directories }
     }
 }
 

@@ -1,7 +1,5 @@
 //! Applies [`BulkPacing`] to the streams and deletions of one data directory.
 
-use std::io;
-use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -9,7 +7,6 @@ use doldam_runtime::clock::Uptime;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::Volume;
 use crate::engine::bulk_pacing::BulkPacing;
 
 /// How often a yielding writer checks for small syncs. It is not woken when one ends, because another often follows
@@ -58,15 +55,6 @@ impl DiskPacer {
 
     fn now(&self) -> Uptime {
         self.origin.get().map_or(Duration::ZERO, Instant::elapsed)
-    }
-}
-
-impl Volume {
-    /// Deletes a file that may be large. Such deletions run one at a time, because every sync on the disk waits until
-    /// all deletions in progress have freed their space.
-    pub(in crate::blocks) fn remove_large_file(&self, path: &Path) -> io::Result<()> {
-        let _alone = self.removing.lock();
-        self.disk.remove_in_steps(path, &|| self.pacer.step_bytes())
     }
 }
 

@@ -13,7 +13,6 @@ use tracing::warn;
 use super::Volume;
 use crate::blocks::directories::{DRAINED, has_marker, set_marker};
 use crate::blocks::format::layout::Layout;
-use crate::blocks::store::{BlockStore, State};
 
 /// The administrative state of a data directory.
 #[derive(Default)]
@@ -77,41 +76,30 @@ impl Volume {
         }
         Ok(())
     }
-}
 
-impl State {
-    /// Returns the blocks in `volume` that are being written, or that their writers have left.
-    pub(crate) fn open_in(&self, volume: &Volume) -> impl Iterator<Item = BlockId> {
-        let open = self.open.iter().filter(|(_, file)| file.volume.index == volume.index);
-        open.map(|(key, _)| key.block).chain(self.open.unloadable_in(volume.layout.root()))
-    }
-}
-
-impl BlockStore {
-    /// Stops using a draining directory if it is empty, and closes its files. Returns whether it did.
-    pub(crate) fn release(&self, volume: &Volume) -> bool {
-        self.delete_partial_copies(volume.index);
-        self.reclaim_all(volume);
-        volume.release_spare();
-        {
-            // A writer is counted before it reserves space under the second lock, and until its replica is in the
-            // inventory. So it is either seen here, or refused.
-            let (state, _reserving) = (self.state(), volume.writers_reserved_bytes.lock());
-            let is_empty = state.inventory.count_in(volume.index) == 0
-                && state.open_in(volume).next().is_none()
-                && state.other_bad.values().flatten().all(|it| it.volume != volume.index)
-                && volume.writers.load(Ordering::Relaxed) == 0;
-            if !is_empty || !volume.is_draining() || volume.has_failed() {
-                return false;
-            }
-            volume.service.released.cancel();
+    /// Stops using a draining directory if it has no writers and `is_empty`. Returns whether it did. The caller must
+    /// have locked the replica map.
+    pub(in crate::blocks) fn release_if(&self, is_empty: impl FnOnce() -> bool) -> bool {
+        // A writer is counted before it reserves space under this lock, and until its replica is in the inventory. So
+        // it is either seen here, or refused.
+        let _reserving = self.writers_reserved_bytes.lock();
+        let is_unused = is_empty() && self.writers.load(Ordering::Relaxed) == 0;
+        if !is_unused || !self.is_draining() || self.has_failed() {
+            return false;
         }
-        let marked = write_file_durably(volume.disk(), &volume.layout.drain_marker(), DRAINED);
-        if let Err(cause) = marked {
-            warn!(directory = %volume.layout.root().display(), %cause, "cannot mark a directory as drained");
-        }
-        volume.packs.close();
-        drop(volume.lock.lock().take());
+        self.service.released.cancel();
         true
+    }
+
+    /// Durably records that a released directory is empty.
+    pub(in crate::blocks) fn mark_drained(&self) {
+        if let Err(cause) = write_file_durably(self.disk(), &self.layout.drain_marker(), DRAINED) {
+            warn!(directory = %self.layout.root().display(), %cause, "cannot mark a directory as drained");
+        }
+    }
+
+    /// Lets other processes use a released directory.
+    pub(in crate::blocks) fn unlock(&self) {
+        drop(self.lock.lock().take());
     }
 }

@@ -1,6 +1,13 @@
 //! Tests of reserving and releasing disk space, and of the free space that a data directory always keeps.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_runtime::disk::Space;
+
 use super::*;
+use crate::blocks::format::layout::Layout;
+use crate::engine::replica::VolumeIndex;
 use crate::testing::cluster::key;
 use crate::testing::{UnreliableDisk, bytes, open_store, try_store_block};
 
@@ -69,9 +76,9 @@ fn a_disk_without_free_inodes_is_full_but_lets_open_blocks_finish() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
     disk.limit_space(1 << 30);
     let store = open_store(disk.handle(), &[dir.path()]);
-    let mut open = store.volumes()[0].reserve(MIB).unwrap();
+    let mut open = store.disks.volumes()[0].reserve(MIB).unwrap();
     disk.set_free_inodes(1000);
-    assert_eq!(store.volumes()[0].space().available, 0);
+    assert_eq!(store.disks.volumes()[0].space().available, 0);
     let refusal = try_store_block(&store, key(1), &bytes(10), true).unwrap_err();
     assert!(refusal.is_full() && refusal.to_string().contains("no free inodes"), "{refusal}");
     assert!(open.extend(MIB));
@@ -86,12 +93,15 @@ fn directories_on_one_file_system_share_its_space() {
     disk.set_file_system_id(1);
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let store = open_store(disk.handle(), &[dirs[0].path(), dirs[1].path()]);
-    let [first, second] = store.volumes()[..] else { panic!("two directories") };
+    let [first, second] = store.disks.volumes()[..] else { panic!("two directories") };
     let half = Space { total: 1 << 39, available: 50 * MIB };
-    assert_eq!([store.reported_space(first), store.reported_space(second)], [half, half]);
+    assert_eq!(
+        [store.disks.reported_space(first), store.disks.reported_space(second)],
+        [half, half]
+    );
 
     first.mark_unresponsive(Duration::from_secs(30));
-    assert_eq!(store.reported_space(second), Space { total: 1 << 40, available: 100 * MIB });
+    assert_eq!(store.disks.reported_space(second), Space { total: 1 << 40, available: 100 * MIB });
 }
 
 #[test]

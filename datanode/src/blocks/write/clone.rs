@@ -22,9 +22,10 @@ use crate::blocks::StoreError;
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::format::sidecar::sidecar_bytes;
+use crate::blocks::read::open_replica::OpenReplica;
 use crate::blocks::read::readable::Readable;
 use crate::blocks::read::verify::STEP_BYTES;
-use crate::blocks::store::{BlockStore, OpenReplica};
+use crate::blocks::store::BlockStore;
 use crate::engine::replica::{ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
@@ -61,9 +62,9 @@ impl BlockStore {
         sync: bool,
         done: &AtomicU64,
     ) -> Result<Assembled, StoreError> {
-        let original = self.open_to_read(twin.original, twin.length)?;
+        let original = self.replicas.open_to_read(twin.original, twin.length)?;
         let groups = original.groups(twin.length);
-        let groups = groups.map_err(|failure| self.judge(&original, failure))?;
+        let groups = groups.map_err(|failure| self.replicas.judge(&original, failure))?;
         if original.file_offset() != twin.file_offset || !groups_match_hash(&groups, &twin.value) {
             return Err(StoreError::OtherBytes { key: twin.original, length: twin.length });
         }
@@ -93,15 +94,16 @@ impl BlockStore {
         let is_full = replica.length == twin.length
             && twin.length == twin.block_bytes
             && twin.length > GROUP_BYTES;
-        let is_final = self.find(replica.key).is_ok_and(|found| found.state == ReplicaState::Final);
-        let volume = self.volume(replica.volume);
+        let is_final =
+            self.map.find(replica.key).is_ok_and(|found| found.state == ReplicaState::Final);
+        let volume = self.disks.volume(replica.volume);
         if !is_full || !is_final || !volume.takes_blocks() {
             return Ok(None);
         }
         // If this data directory is full, fall back to a copy, which may fit in another directory.
         let Some(reservation) = volume.reserve(sidecar_bytes(twin.length)) else { return Ok(None) };
         let fenced = CancellationToken::new();
-        let claim = self.claim_for_new_write(twin.key, &fenced)?;
+        let claim = self.map.claim_for_new_write(twin.key, &fenced)?;
         let name = ReplicaName::open(twin.key, twin.file_offset);
         let link = volume.layout().file(Place::Writing, &name, FileKind::Data);
         let linked = link_replacing(volume, &replica.data_path, &link);
@@ -119,7 +121,7 @@ impl BlockStore {
         let (file, purpose) = (Arc::new(file), Purpose::Write);
         let partial =
             self.partial(twin.key, file, purpose, reservation, twin.length, fenced, claim);
-        self.state().open.insert(twin.key, Arc::clone(partial.file()));
+        self.map.lock().open.insert(twin.key, Arc::clone(partial.file()));
         Ok(Some(partial))
     }
 
@@ -140,13 +142,13 @@ impl BlockStore {
             let step = &mut buffer[..count];
             let read = original.data().read_exact_at(step, offset);
             read.map_err(|cause| original.failed("reading a block", cause))
-                .map_err(|failure| self.judge(original, failure))?;
+                .map_err(|failure| self.replicas.judge(original, failure))?;
             for group in step.chunks(GROUP_BYTES as usize) {
                 let (at, index) = (tree.length(), tree.groups().len());
                 if groups.get(index) != Some(&tree.push_group(group)) {
                     let key = ReplicaKey { generation: original.generation(), ..twin.original };
                     let what = format!("checksum mismatch at offset {at}");
-                    return Err(self.judge(original, StoreError::Damaged { key, what }));
+                    return Err(self.replicas.judge(original, StoreError::Damaged { key, what }));
                 }
             }
             partial.write(offset, step)?;

@@ -10,9 +10,11 @@ use doldam_proto::limits::GROUP_BYTES;
 
 use super::open::{OpenFile, groups_match_hash};
 use super::partial::Purpose;
-use super::takeover::{Start, TakeOver};
+use super::takeover::Start;
 use crate::blocks::StoreError;
-use crate::blocks::store::{BlockStore, OpenReplica, unresponsive_error};
+use crate::blocks::map::claim::TakeOver;
+use crate::blocks::read::open_replica::OpenReplica;
+use crate::blocks::store::BlockStore;
 use crate::engine::open_blocks::to_recover;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
@@ -54,19 +56,6 @@ enum Copy {
 }
 
 impl BlockStore {
-    /// Claims a block for lease recovery, and rejects older generation stamps from here on. A replica with this
-    /// generation stamp may already exist.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the block is already claimed, or a newer generation stamp exists.
-    pub(crate) fn begin_recovery(
-        self: &Arc<Self>,
-        key: ReplicaKey,
-    ) -> Result<TakeOver, StoreError> {
-        self.begin(key, &mut self.state())
-    }
-
     /// Inspects the local copies of a block whose writers have stopped, and durably fences generation stamps older than
     /// the one in the namenode's command. Of several copies, it reports the newest that has all visible bytes, or else
     /// the newest that has all durable bytes, or else the newest.
@@ -86,7 +75,7 @@ impl BlockStore {
     ) -> Result<Recovered, StoreError> {
         let key = take.key;
         let held = {
-            let state = self.state();
+            let state = self.map.lock();
             if let Some(found) = state.newer_than(key, Purpose::Write) {
                 return Err(StoreError::OtherGeneration { key, found });
             }
@@ -137,13 +126,13 @@ impl BlockStore {
         if !is_open {
             // Verify the data, because a power failure or the disk may have corrupted it even though the sidecar is
             // intact.
-            self.verify(key, None)?;
-            return Ok(Copy::Replica(Box::new(self.open(key)?)));
+            self.replicas.verify(key, None)?;
+            return Ok(Copy::Replica(Box::new(self.replicas.open(key)?)));
         }
-        let file = self.state().open.get(key).cloned();
+        let file = self.map.lock().open.get(key).cloned();
         let file = file.ok_or(StoreError::NotFound { key })?;
         if file.volume.is_unresponsive() {
-            return Err(unresponsive_error(&file.volume));
+            return Err(file.volume.unresponsive_error());
         }
         file.verify_again()?;
         Ok(Copy::Open(file))
@@ -152,14 +141,14 @@ impl BlockStore {
     /// Checks that no copy of the block can have been overlooked: no data directory has failed, and start-up could load
     /// every unfinished copy of the block.
     pub(super) fn check_all_known(&self, key: ReplicaKey) -> Result<(), StoreError> {
-        if let Some(volume) = self.volumes().iter().find(|volume| volume.has_failed()) {
+        if let Some(volume) = self.disks.volumes().iter().find(|volume| volume.has_failed()) {
             return Err(StoreError::Disk {
                 path: volume.layout().root().to_owned(),
                 during: "looking for a block in a data directory that failed",
                 source: std::io::ErrorKind::NotFound.into(),
             });
         }
-        match self.state().open.unloadable(key.block) {
+        match self.map.lock().open.unloadable(key.block) {
             Some(path) => Err(StoreError::Disk {
                 path: path.to_owned(),
                 during: "opening an abandoned block",
@@ -171,7 +160,7 @@ impl BlockStore {
 
     /// Durably renames an open block to a new generation stamp, so that its old writers stay fenced after a restart.
     fn fence_durably(self: &Arc<Self>, from: ReplicaKey, to: ReplicaKey) -> Result<(), StoreError> {
-        let (file, _taken) = self.claim_open_file(from, to)?;
+        let (file, _taken) = self.map.claim_open_file(from, to)?;
         self.rename_open(&file, from, to)?;
         let directory = file.volume.layout().place(Place::Writing);
         let synced = file.volume.disk().sync_dir(&directory);
@@ -201,7 +190,7 @@ impl BlockStore {
         let (partial, tree) = self.take_over(take, start)?;
         let Some(digest) = tree.digest() else { return Err(StoreError::NotFound { key }) };
         partial.publish(&tree, &digest, true)?;
-        self.pending_reports().event(key, ReplicaEvent::Stored { length, value });
+        self.reports.event(key, ReplicaEvent::Stored { length, value });
         Ok(())
     }
 }

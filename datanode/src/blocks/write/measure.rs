@@ -7,7 +7,7 @@ use doldam_proto::wire::Measurement;
 use super::open::{groups_match_hash, tree_of};
 use crate::blocks::StoreError;
 use crate::blocks::read::readable::Readable;
-use crate::blocks::store::{BlockStore, unresponsive_error};
+use crate::blocks::store::BlockStore;
 use crate::engine::replica::ReplicaKey;
 
 impl BlockStore {
@@ -24,7 +24,7 @@ impl BlockStore {
         key: ReplicaKey,
         shown: Option<BlockStart>,
     ) -> Result<Measurement, StoreError> {
-        let copy = match self.open_to_read(key, 1) {
+        let copy = match self.replicas.open_to_read(key, 1) {
             Err(StoreError::NotFound { .. } | StoreError::TooShort { .. }) => {
                 return self.check_all_known(key).map(|()| Measurement::default());
             }
@@ -32,7 +32,7 @@ impl BlockStore {
         };
         let (path, complete, proven) = match &copy {
             Readable::Open(_, file) if file.volume.is_unresponsive() => {
-                return Err(unresponsive_error(&file.volume));
+                return Err(file.volume.unresponsive_error());
             }
             Readable::Open(_, file) if file.written_under() == key.generation => {
                 (file.path(), file.complete_content(), file.received()?)

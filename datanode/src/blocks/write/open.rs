@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use doldam_proto::digest::block::subtree_value;
 use doldam_proto::digest::group::group_chaining_value;
-use doldam_proto::digest::{BlockTree, ChainingValue, VALUE_BYTES};
+use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::id::Generation;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::planted::{Safeguard, is_off};
@@ -21,7 +21,6 @@ use crate::blocks::StoreError;
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::read::verify::STEP_BYTES;
-use crate::blocks::store::OpenReplica;
 use crate::blocks::volume::Volume;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
@@ -491,26 +490,4 @@ pub(crate) fn tree_of(
 /// Returns whether `groups`, the hashes of a block's 64 KiB groups, combine to the block hash `value`.
 pub(crate) fn groups_match_hash(groups: &[ChainingValue], value: &ChainingValue) -> bool {
     subtree_value(groups).as_ref() == Some(value)
-}
-
-impl OpenReplica {
-    /// Returns the hash of each 64 KiB group in the replica's first `length` bytes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the sidecar is corrupt or a file cannot be read.
-    pub(crate) fn groups(&self, length: u64) -> Result<Vec<ChainingValue>, StoreError> {
-        let nodes = self.sidecar.read_all_nodes()?;
-        let leaves = nodes.chunks_exact(VALUE_BYTES).step_by(2);
-        let mut groups: Vec<ChainingValue> =
-            leaves.take(groups_of(length)).filter_map(ChainingValue::from_slice).collect();
-        if length != self.length
-            && !length.is_multiple_of(GROUP_BYTES)
-            && let Some(last) = groups.last_mut()
-        {
-            let file_offset = self.sidecar.header().file_offset;
-            *last = partial_value(&self.data, &self.data_path, file_offset, length)?;
-        }
-        Ok(groups)
-    }
 }

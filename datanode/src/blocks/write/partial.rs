@@ -28,13 +28,14 @@ use super::open::OpenFile;
 use crate::blocks::StoreError;
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::map::claim::Claim;
 use crate::blocks::pack::format::PACKED_BYTES_MAX;
-use crate::blocks::store::{BlockStore, Claim};
+use crate::blocks::storage::Storage;
+use crate::blocks::store::BlockStore;
 use crate::blocks::volume::{Reservation, Volume};
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
-use crate::engine::volume_choice;
 
 /// The disk space that a writer reserves at a time. Reserving whole blocks would make an empty disk of a few hundred
 /// MiB appear full, because most writes request the full block size although many blocks stay small. The free space
@@ -104,7 +105,7 @@ impl BlockStore {
         length_max: u64,
     ) -> Result<PartialReplica, StoreError> {
         let fenced = CancellationToken::new();
-        let claim = self.claim_for_new_write(key, &fenced)?;
+        let claim = self.map.claim_for_new_write(key, &fenced)?;
         let choose =
             |bytes| self.choose_file(key, Purpose::Write, file_offset, length_max.min(bytes));
         let (file, reservation) = match choose(RESERVATION_STEP_BYTES) {
@@ -113,7 +114,7 @@ impl BlockStore {
         };
         let partial =
             self.partial(key, file, Purpose::Write, reservation, length_max, fenced, claim);
-        self.state().open.insert(key, Arc::clone(&partial.file));
+        self.map.lock().open.insert(key, Arc::clone(&partial.file));
         partial.without_file()
     }
 
@@ -129,11 +130,11 @@ impl BlockStore {
         length: u64,
         may_resume: bool,
     ) -> Result<(PartialReplica, Vec<ChainingValue>), StoreError> {
-        let claim = self.claim_copy(key)?;
+        let claim = self.map.claim_copy(key)?;
         if !may_resume {
-            self.delete_partial_copy(key);
+            self.partial_copies.delete(key);
         }
-        let kept = self.take_partial_copy(key, length).and_then(|(file, groups)| {
+        let kept = self.partial_copies.resume(key, length).and_then(|(file, groups)| {
             let left = length - groups.len() as u64 * GROUP_BYTES;
             let reservation = file.volume.reserve(left.min(RESERVATION_STEP_BYTES));
             if reservation.is_none() {
@@ -193,7 +194,7 @@ impl BlockStore {
         file_offset: u64,
         needed: u64,
     ) -> Result<(Arc<OpenFile>, Reservation), StoreError> {
-        let (volume, reservation) = self.choose_volume(needed)?;
+        let (volume, reservation) = self.disks.choose_volume(needed)?;
         let (name, kind) = match purpose {
             Purpose::Write => (ReplicaName::open(key, file_offset), FileKind::Data),
             Purpose::Copy => (ReplicaName::copy(key), FileKind::Copy),
@@ -204,41 +205,13 @@ impl BlockStore {
             OpenFile::new(volume, path, file_offset, key.generation, data, 0, Some(Vec::new()));
         Ok((Arc::new(file), reservation))
     }
-
-    pub(in crate::blocks) fn choose_volume(
-        &self,
-        needed: u64,
-    ) -> Result<(Arc<Volume>, Reservation), StoreError> {
-        let candidates: Vec<_> = self
-            .disks
-            .all()
-            .filter(|it| !it.is_released())
-            .map(|volume| volume.candidate())
-            .collect();
-        let best = candidates.iter().map(|candidate| candidate.available).max().unwrap_or(0);
-        if candidates.iter().all(|candidate| candidate.failed) {
-            return Err(StoreError::NoDirectory);
-        }
-        let full = || match self.volumes().iter().find(|volume| volume.lacks_inodes()) {
-            Some(volume) if best == 0 => {
-                StoreError::NoInodes { path: volume.layout().root().into() }
-            }
-            Some(_) | None => StoreError::NoSpace { needed, available: best },
-        };
-        let Some(index) = volume_choice::choose(&candidates, needed) else { return Err(full()) };
-        let volume = Arc::clone(self.volume(index));
-        match volume.reserve_as_seen(needed) {
-            Some(reservation) => Ok((volume, reservation)),
-            None => Err(full()),
-        }
-    }
 }
 
 impl PartialReplica {
     /// Notes that the file does not exist yet, and creates it unless the block may be packed.
     fn without_file(mut self) -> Result<Self, StoreError> {
         self.content = Content::Absent;
-        if !self.volume.packs().is_enabled() {
+        if !self.storage().packs.is_enabled() {
             self.create_file()?;
         } else if self.purpose == Purpose::Write {
             // Many small files are written at once. A block that turns out to be larger reserves the space again.
@@ -272,7 +245,7 @@ impl PartialReplica {
                     );
                     (self.file, self.content) = (Arc::new(file), Content::InFile);
                     if self.purpose == Purpose::Write {
-                        self.store.state().open.insert(key, Arc::clone(&self.file));
+                        self.store.map.lock().open.insert(key, Arc::clone(&self.file));
                     }
                 }
                 Err(_) if volume.has_failed() => {}
@@ -294,6 +267,11 @@ impl PartialReplica {
             self.content = Content::Held(bytes.to_vec());
         }
         can_hold
+    }
+
+    /// Returns where the block will be stored.
+    pub(super) fn storage(&self) -> &Arc<Storage> {
+        self.store.disks.storage(self.volume.index())
     }
 
     /// Returns the block id and generation stamp.
@@ -456,7 +434,7 @@ impl PartialReplica {
     fn leave_open(&self, length: u64) {
         // A fenced writer does not report the block, because the newer writer has taken it over.
         if !self.fenced.is_cancelled() {
-            self.store.pending_reports().event(self.key, ReplicaEvent::Open { length });
+            self.store.reports.event(self.key, ReplicaEvent::Open { length });
         }
     }
 }
@@ -476,10 +454,10 @@ impl Drop for PartialReplica {
             if length > 0 {
                 return self.leave_open(length);
             }
-            self.store.state().open.remove(self.key);
+            self.store.map.lock().open.remove(self.key);
             self.file.remove_hashes();
         } else if length > 0 && !self.spoiled && !self.volume.has_failed() {
-            return self.store.keep_copy(self.key, Arc::clone(&self.file));
+            return self.store.partial_copies.keep(self.key, Arc::clone(&self.file));
         }
         if self.content == Content::InFile {
             remove_unfinished(&self.volume, &self.file.path());

@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 
 use super::open::OpenFile;
 use super::partial::remove_unfinished;
-use crate::blocks::store::BlockStore;
 use crate::engine::replica::{ReplicaKey, VolumeIndex};
 
 /// How long the received prefix of an interrupted re-replication is kept. This covers several retries by the namenode,
@@ -66,13 +65,11 @@ impl PartialCopies {
         *parts = young;
         Vec::from(old)
     }
-}
 
-impl BlockStore {
     /// Keeps the file of an interrupted re-replication for the next attempt. No write may be in progress.
-    pub(crate) fn keep_copy(&self, key: ReplicaKey, file: Arc<OpenFile>) {
+    pub(crate) fn keep(&self, key: ReplicaKey, file: Arc<OpenFile>) {
         // An evicted file on an unresponsive data directory is left for the next start-up to delete.
-        if let Some(oldest) = self.copy_prefixes().push(key, file)
+        if let Some(oldest) = self.push(key, file)
             && !oldest.file.volume.is_unresponsive()
         {
             remove_unfinished(&oldest.file.volume, &oldest.file.path());
@@ -81,12 +78,12 @@ impl BlockStore {
 
     /// Takes the prefix kept for a block of `length` bytes. Returns its file, truncated to whole 64 KiB groups, and the
     /// hashes of those groups. An unusable prefix is deleted. The caller must have claimed the block.
-    pub(crate) fn take_partial_copy(
+    pub(crate) fn resume(
         &self,
         key: ReplicaKey,
         length: u64,
     ) -> Option<(Arc<OpenFile>, Vec<ChainingValue>)> {
-        let file = self.copy_prefixes().take(key)?;
+        let file = self.take(key)?;
         // Keep less than the whole block, so that the resumed transfer still has a last frame to send.
         let kept = file.length().min(length.saturating_sub(1)) / GROUP_BYTES * GROUP_BYTES;
         let usable = (kept > 0 && !file.volume.has_failed()).then(|| {
@@ -102,27 +99,27 @@ impl BlockStore {
     }
 
     /// Deletes the prefix kept from an interrupted re-replication of `key`, if there is one.
-    pub(crate) fn delete_partial_copy(&self, key: ReplicaKey) {
-        if let Some(file) = self.copy_prefixes().take(key) {
+    pub(crate) fn delete(&self, key: ReplicaKey) {
+        if let Some(file) = self.take(key) {
             remove_unfinished(&file.volume, &file.path());
         }
     }
 
     /// Deletes all prefixes in one data directory.
-    pub(crate) fn delete_partial_copies(&self, volume: VolumeIndex) {
-        let parts = self.copy_prefixes().parts.lock();
+    pub(crate) fn delete_all(&self, volume: VolumeIndex) {
+        let parts = self.parts.lock();
         let keys: Vec<_> =
             parts.iter().filter(|it| it.file.volume.index() == volume).map(|it| it.key).collect();
         drop(parts);
         for key in keys {
-            self.delete_partial_copy(key);
+            self.delete(key);
         }
     }
 
     /// Deletes the expired prefixes in one data directory. Performs blocking I/O on that directory only, so that a hung
     /// disk does not stall the maintenance of the others.
-    pub(crate) fn expire_partial_copies(&self, volume: VolumeIndex, now: Uptime) {
-        for kept in self.copy_prefixes().take_old(volume, now) {
+    pub(crate) fn expire(&self, volume: VolumeIndex, now: Uptime) {
+        for kept in self.take_old(volume, now) {
             remove_unfinished(&kept.file.volume, &kept.file.path());
         }
     }

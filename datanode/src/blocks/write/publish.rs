@@ -65,9 +65,10 @@ impl PartialReplica {
         let must_sync = sync
             || self.file.was_synced()
             || self.replaces_durable()
-            || !self.store.deferred_syncs().has_room();
+            || !self.store.deferred_syncs.has_room();
         let record = if must_sync { self.record(tree, digest)? } else { None };
-        let slot = self.volume.pack(record.into_iter().collect()).unwrap_or_default().pop();
+        let slot =
+            self.storage().packs.append(record.into_iter().collect()).unwrap_or_default().pop();
         self.publish_as(slot, tree, digest, must_sync).map(|()| must_sync)
     }
 
@@ -97,7 +98,7 @@ impl PartialReplica {
 
     /// Whether this block can be packed if it ends after `length` bytes.
     pub(crate) fn fits_pack(&self, length: u64) -> bool {
-        length <= PACKED_BYTES_MAX && self.volume.packs().is_enabled() && !self.volume.has_failed()
+        length <= PACKED_BYTES_MAX && self.storage().packs.is_enabled() && !self.volume.has_failed()
     }
 
     /// Returns the block as a record for a pack, or `None` if it cannot be packed.
@@ -171,7 +172,7 @@ impl PartialReplica {
     /// cannot be deferred: the old replica is deleted once this one is committed, which can happen before a deferred
     /// sync.
     fn replaces_durable(&self) -> bool {
-        let state = self.store.state();
+        let state = self.store.map.lock();
         let mut older = state.inventory.of_block(self.key.block);
         older.any(|(_, held)| held.state == ReplicaState::Final)
     }
@@ -205,7 +206,7 @@ impl PartialReplica {
 
     /// Checks that no newer generation stamp has fenced this writer, which must not finalize the block in that case.
     fn check_newest(&self) -> Result<(), StoreError> {
-        match self.store.state().newer_than(self.key, self.purpose) {
+        match self.store.map.lock().newer_than(self.key, self.purpose) {
             Some(found) => Err(StoreError::OtherGeneration { key: self.key, found }),
             None => Ok(()),
         }
@@ -226,7 +227,7 @@ impl PartialReplica {
         let replica = Replica { length, volume: self.volume.index(), state, packed };
         // Swap the open block for the replica under one lock, so that a reader always finds one of them.
         let (replaced, superseded) = {
-            let mut state = self.store.state();
+            let mut state = self.store.map.lock();
             let open = state.open.remove(self.key);
             (state.inventory.insert(self.key, replica), open)
         };
@@ -238,12 +239,12 @@ impl PartialReplica {
             open.remove_hashes();
         }
         if state == ReplicaState::Unsynced {
-            self.store.deferred_syncs().push(self.key, false);
+            self.store.deferred_syncs.push(self.key, false);
         }
         if let Some(bad) = replaced {
             // The replaced replica was corrupt or on a failed data directory (see `check_absent`). Its files can be
             // deleted, because the good replica is in place.
-            self.store.remove_bad_files(self.key, bad, replica);
+            self.store.replicas.remove_bad_files(self.key, bad, replica);
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::partial::PartialReplica;
 use crate::blocks::StoreError;
-use crate::blocks::volume::Volume;
+use crate::blocks::storage::Storage;
 use crate::engine::replica::ReplicaKey;
 
 /// How long a block waits for others.
@@ -64,9 +64,9 @@ impl PartialReplica {
         tree: BlockTree,
         digest: BlockDigest,
     ) -> Option<Result<(), StoreError>> {
-        let volume = Arc::clone(&self.volume);
+        let storage = Arc::clone(self.storage());
         // Declared before the receiver, so that it is dropped after it.
-        let queued = Queued(&volume.packs().publish_queue, self.key);
+        let queued = Queued(&storage.publish_queue, self.key);
         let (done, mut published) = oneshot::channel();
         let is_full = {
             let mut state = queued.0.0.lock();
@@ -77,15 +77,15 @@ impl PartialReplica {
             return result.ok();
         }
         if queued.is_waiting() {
-            let volume = Arc::clone(&volume);
-            _ = run_blocking(move || publish_batch(&volume)).await; // A panic closes the jobs' channels.
+            let storage = Arc::clone(&storage);
+            _ = run_blocking(move || publish_batch(&storage)).await; // A panic closes the jobs' channels.
         }
         published.await.ok()
     }
 }
 
-fn publish_batch(volume: &Volume) {
-    let queue = &volume.packs().publish_queue.0;
+fn publish_batch(storage: &Storage) {
+    let queue = &storage.publish_queue.0;
     let jobs = {
         let State { jobs, pacer, running } = &mut *queue.lock();
         if jobs.is_empty() {
@@ -101,7 +101,7 @@ fn publish_batch(volume: &Volume) {
     };
     let added: Vec<Result<Option<()>, StoreError>> = jobs.iter().map(add).collect();
     // If the pack fails, the blocks are published as files.
-    let mut slots = volume.pack(records).unwrap_or_default().into_iter();
+    let mut slots = storage.packs.append(records).unwrap_or_default().into_iter();
     let publish =
         |(Job { partial, tree, digest, done }, added): (Job, Result<Option<()>, StoreError>)| {
             (

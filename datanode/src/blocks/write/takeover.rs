@@ -1,9 +1,9 @@
 //! Lets a new writer take over a block, to resume an abandoned open block or to append to a finalized replica.
 //!
-//! 1. [`begin_take_over`](BlockStore::begin_take_over) claims the block with its new generation stamp. From then on,
-//!    older stamps are rejected and their writers are fenced.
-//! 2. [`wait_for_older_writers`](BlockStore::wait_for_older_writers) waits until each of those writers has dropped its
-//!    [`PartialReplica`], without which it cannot write.
+//! 1. [`begin_take_over`](crate::blocks::map::ReplicaMap::begin_take_over) claims the block with its new generation
+//!    stamp. From then on, older stamps are rejected and their writers are fenced.
+//! 2. [`wait_for_older_writers`](crate::blocks::map::ReplicaMap::wait_for_older_writers) waits until each of those
+//!    writers has dropped its [`PartialReplica`], without which it cannot write.
 //! 3. [`take_over`](BlockStore::take_over) finds the newest copy that has the requested prefix, checks the prefix
 //!    against the requested hash, truncates the rest, and renames the file to the new generation stamp.
 //!
@@ -15,13 +15,11 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::disk::OpenMode;
-use tokio_util::sync::CancellationToken;
 
 use super::open::{OpenFile, groups_match_hash, tree_of};
 use super::partial::{
@@ -30,19 +28,13 @@ use super::partial::{
 use crate::blocks::StoreError;
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::map::claim::TakeOver;
 use crate::blocks::read::verify::STEP_BYTES;
-use crate::blocks::store::{BlockStore, Claim, State};
+use crate::blocks::store::BlockStore;
 use crate::blocks::volume::Volume;
-use crate::engine::open_blocks::{Claimed, Held, may_share_file, sources};
+use crate::engine::open_blocks::{Held, may_share_file, sources};
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
-
-/// A claim on a block with a new generation stamp, held while the block is taken over.
-pub(crate) struct TakeOver {
-    pub(crate) key: ReplicaKey,
-    fenced: CancellationToken,
-    claim: Claim,
-}
 
 /// The prefix of a block that a new writer resumes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,83 +50,6 @@ pub(crate) struct Start {
 }
 
 impl BlockStore {
-    /// Claims a block so that writing can resume with `key`'s generation stamp, and fences older writers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the replica already exists or is being written, or if a newer generation stamp exists.
-    pub(crate) fn begin_take_over(
-        self: &Arc<Self>,
-        key: ReplicaKey,
-    ) -> Result<TakeOver, StoreError> {
-        let mut state = self.state();
-        state.check_absent(key)?;
-        self.begin(key, &mut state)
-    }
-
-    pub(crate) fn begin(
-        self: &Arc<Self>,
-        key: ReplicaKey,
-        state: &mut State,
-    ) -> Result<TakeOver, StoreError> {
-        let fenced = CancellationToken::new();
-        let stored = state.inventory.newest(key.block);
-        let claimed = state.open.claim(key, Claimed::Writer(fenced.clone()), stored);
-        claimed.map_err(|refusal| StoreError::refused(key, refusal))?;
-        state.fence(key);
-        Ok(TakeOver { key, fenced, claim: Claim::held(Arc::clone(self), key) })
-    }
-
-    /// Waits until all claims on `key`'s block with older generation stamps are released.
-    ///
-    /// # Errors
-    ///
-    /// Fails if such a claim is still held after `timeouts`.
-    pub(crate) async fn wait_for_older_writers(
-        &self,
-        key: ReplicaKey,
-        timeouts: Duration,
-    ) -> Result<(), StoreError> {
-        self.until(key, timeouts, |state| !state.open.is_claimed_below(key)).await
-    }
-
-    /// Cancels the writer of `key`, if there is one, and waits until it has released the block.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the writer still holds the block after `timeouts`.
-    pub(crate) async fn end_writer(
-        &self,
-        key: ReplicaKey,
-        timeouts: Duration,
-    ) -> Result<(), StoreError> {
-        match self.state().open.claimed(key) {
-            Some(Claimed::Writer(fenced)) => fenced.cancel(),
-            Some(Claimed::Copy | Claimed::Taken) | None => return Ok(()),
-        }
-        self.until(key, timeouts, |state| state.open.claimed(key).is_none()).await
-    }
-
-    async fn until(
-        &self,
-        key: ReplicaKey,
-        timeouts: Duration,
-        is_so: impl Fn(&State) -> bool,
-    ) -> Result<(), StoreError> {
-        let waiting = async {
-            loop {
-                let mut released = std::pin::pin!(self.released());
-                released.as_mut().enable(); // Register before checking, so that no release is missed.
-                if is_so(&self.state()) {
-                    return;
-                }
-                released.await;
-            }
-        };
-        let waited = tokio::time::timeout(timeouts, waiting).await;
-        waited.map_err(|_elapsed| StoreError::BeingWritten { key })
-    }
-
     /// Turns the prefix `start` of a local copy into an open block with the new generation stamp. Also returns the
     /// prefix's hash tree, for the writer to extend.
     ///
@@ -150,7 +65,7 @@ impl BlockStore {
     ) -> Result<(PartialReplica, BlockTree), StoreError> {
         let key = take.key;
         let held = {
-            let state = self.state();
+            let state = self.map.lock();
             if let Some(found) = state.newer_than(key, Purpose::Write) {
                 return Err(StoreError::OtherGeneration { key, found });
             }
@@ -183,7 +98,7 @@ impl BlockStore {
                 }
                 Err(failure) => {
                     if let (StoreError::Damaged { key, what }, false) = (&failure, source.is_open) {
-                        self.quarantine(*key, what);
+                        self.replicas.quarantine(*key, what);
                     }
                     refusal = failure;
                 }
@@ -200,7 +115,7 @@ impl BlockStore {
         start: Start,
     ) -> Result<(Arc<OpenFile>, BlockTree), StoreError> {
         let from = ReplicaKey { generation: source.generation, ..key };
-        let (file, _taken) = self.claim_open_file(from, key)?;
+        let (file, _taken) = self.map.claim_open_file(from, key)?;
         file.verify_again()?;
         if file.length() < start.length {
             return Err(StoreError::OtherBytes { key, length: start.length });
@@ -211,7 +126,7 @@ impl BlockStore {
         }
         let tree = file.tree(from, start.length, &groups)?;
         file.volume.check_working()?;
-        if !may_share_file(&self.state().held_with_corrupt(key), source, start.length) {
+        if !may_share_file(&self.map.lock().held_with_corrupt(key), source, start.length) {
             let (data, path) = (file.data(), file.path());
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
             let copied = self.copy_to(&file.volume, key, start, bytes)?;
@@ -244,9 +159,9 @@ impl BlockStore {
         let from = ReplicaKey { generation: source.generation, ..key };
         // Verify the data, which may be corrupt even though the sidecar is intact. Other datanodes will delete their
         // old replicas in favour of the block that is built from it.
-        self.verify(from, None)?;
-        self.settle(from)?;
-        let replica = self.open(from)?;
+        self.replicas.verify(from, None)?;
+        self.deferred_syncs.settle(from)?;
+        let replica = self.replicas.open(from)?;
         let groups = replica.groups(start.length)?;
         let file_offset = replica.sidecar.header().file_offset;
         if file_offset != start.file_offset || !groups_match_hash(&groups, &start.value) {
@@ -254,10 +169,11 @@ impl BlockStore {
         }
         let (data, path) = (&replica.data, &replica.data_path);
         let tree = tree_of(from, data, path, file_offset, start.length, &groups)?;
-        let volume = Arc::clone(self.volume(replica.volume));
+        let volume = Arc::clone(self.disks.volume(replica.volume));
         volume.check_working()?;
         let is_packed = path.starts_with(volume.layout().packs());
-        if is_packed || !may_share_file(&self.state().held_with_corrupt(key), source, start.length)
+        if is_packed
+            || !may_share_file(&self.map.lock().held_with_corrupt(key), source, start.length)
         {
             let bytes = Bytes { key: from, data, path, groups: &groups };
             return Ok((self.copy_to(&volume, key, start, bytes)?, tree));
@@ -285,27 +201,8 @@ impl BlockStore {
         );
         file.cut(start.length, groups)?; // Remove any bytes that an earlier append left after the replica's end.
         let file = Arc::new(file);
-        self.state().open.insert(key, Arc::clone(&file));
+        self.map.lock().open.insert(key, Arc::clone(&file));
         Ok((file, tree))
-    }
-
-    /// Claims the open block `key`, and returns its file and the claim. The caller already holds a claim on `by`, so no
-    /// new claim is returned if the two keys are equal.
-    pub(crate) fn claim_open_file(
-        self: &Arc<Self>,
-        key: ReplicaKey,
-        by: ReplicaKey,
-    ) -> Result<(Arc<OpenFile>, Option<Claim>), StoreError> {
-        let mut state = self.state();
-        let Some(file) = state.open.get(key).cloned() else {
-            return Err(StoreError::NotFound { key });
-        };
-        if key == by {
-            return Ok((file, None));
-        }
-        let taken = state.open.take(key, Claimed::Taken);
-        taken.map_err(|refusal| StoreError::refused(key, refusal))?;
-        Ok((file, Some(Claim::held(Arc::clone(self), key))))
     }
 
     /// Renames an open block to its new generation stamp, on disk and in the table of open blocks.
@@ -326,7 +223,7 @@ impl BlockStore {
             .map_err(StoreError::disk(old, "renaming an open block"))
             .inspect_err(|failure| file.volume.note_error(failure))?;
         file.moved(path);
-        let mut state = self.state();
+        let mut state = self.map.lock();
         state.open.remove(from);
         state.open.insert(to, Arc::clone(file));
         Ok(())
@@ -345,14 +242,14 @@ impl BlockStore {
         let file_of = |name, kind| volume.layout().file(Place::Writing, &name, kind);
         let path = file_of(ReplicaName::open(key, start.file_offset), FileKind::Data);
         let aside = file_of(ReplicaName::copy(key), FileKind::Copy);
-        let replaced = self.state().open.get(key).cloned();
+        let replaced = self.map.lock().open.get(key).cloned();
         // Replacing a file needs no reservation, because the old file's space is freed.
         let needed = if replaced.is_some() { 0 } else { start.length };
         let available = volume.space().available;
         let mut reservation =
             volume.reserve(needed).ok_or(StoreError::NoSpace { needed, available })?;
         let failed = |cause| StoreError::disk(&aside, "copying a block")(cause);
-        self.delete_partial_copy(key);
+        self.partial_copies.delete(key);
         let copied = ReplicaData::create(volume, &aside).map_err(failed).and_then(|data| {
             from.copy(volume, &data, &aside, start)?;
             let must_sync = replaced.is_some() || from.path.starts_with(volume.layout().packs());
@@ -377,7 +274,7 @@ impl BlockStore {
             file.inherit_durability(&replaced);
             file.inherit_hashes(&replaced);
         }
-        self.state().open.insert(key, Arc::clone(&file));
+        self.map.lock().open.insert(key, Arc::clone(&file));
         Ok(file)
     }
 }

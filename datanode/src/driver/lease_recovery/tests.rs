@@ -40,7 +40,7 @@ fn finish_order(generation: u64, content: &[u8]) -> FinishOrder {
 }
 
 fn reported(node: &TestNode) -> wire::RecoveredReplica {
-    match node.store.pending_reports().take(Duration::ZERO, 9).report {
+    match node.store.reports.take(Duration::ZERO, 9).report {
         Some(Report::Recovered(1, recovered)) => recovered,
         other => panic!("{other:?}"),
     }
@@ -55,7 +55,7 @@ async fn recovery_stops_the_writer_reports_its_bytes_and_finalizes_the_replica()
     let write = write_request(key(1), &[&node], Durability::All);
     connection.send_message(&request(BlockOperation::Write(write.clone()))).await.unwrap();
     connection.write_all_vectored(&[&frames[0], &frames[1]]).await.unwrap();
-    node.until(|node| node.store.open_to_read(key(1), 2 * GROUP as u64).is_ok()).await;
+    node.until(|node| node.store.replicas.open_to_read(key(1), 2 * GROUP as u64).is_ok()).await;
 
     let seen = &block[..GROUP + 5];
     let chaining_value = tree_of(0, seen).1.chaining_value;
@@ -100,12 +100,12 @@ async fn recovery_stops_the_writer_reports_its_bytes_and_finalizes_the_replica()
     finish(Arc::clone(&node.node), order).await.unwrap();
     let (length, value) = (order.length, order.chaining_value);
     let stored = (of_generation(key(1), 3), ReplicaEvent::Stored { length, value });
-    let events = node.store.pending_reports().take(Duration::ZERO, 9).events;
+    let events = node.store.reports.take(Duration::ZERO, 9).events;
     assert_eq!(events, std::slice::from_ref(&stored));
-    node.store.verify(of_generation(key(1), 3), None).unwrap();
+    node.store.replicas.verify(of_generation(key(1), 3), None).unwrap();
     // Repeating the command succeeds, but a command with a different length and hash must fail.
     finish(Arc::clone(&node.node), order).await.unwrap();
-    assert_eq!(node.store.pending_reports().take(Duration::ZERO, 9).events, [stored]);
+    assert_eq!(node.store.reports.take(Duration::ZERO, 9).events, [stored]);
     let other = finish(Arc::clone(&node.node), finish_order(3, &block[..GROUP])).await;
     assert!(matches!(other, Err(StoreError::OtherBytes { .. })), "{other:?}");
 }
@@ -147,10 +147,10 @@ async fn a_block_being_written_is_deleted_only_by_a_command_for_its_generation()
     let write = write_request(key(1), &[&node], Durability::All);
     connection.send_message(&request(BlockOperation::Write(write))).await.unwrap();
     connection.write_all_vectored(&[&frames(0, &bytes(2 * GROUP), GROUP)[0]]).await.unwrap();
-    node.until(|node| node.store.open_to_read(key(1), GROUP as u64).is_ok()).await;
+    node.until(|node| node.store.replicas.open_to_read(key(1), GROUP as u64).is_ok()).await;
     let until = node.node.seams.clock.now() + Duration::from_hours(1);
     drop_replica(Arc::clone(&node.node), of_generation(key(1), 2), until).await.unwrap();
-    assert!(node.store.open_to_read(key(1), GROUP as u64).is_ok());
+    assert!(node.store.replicas.open_to_read(key(1), GROUP as u64).is_ok());
     drop_replica(Arc::clone(&node.node), key(1), until).await.unwrap();
     node.until_empty().await;
 }
@@ -161,5 +161,5 @@ async fn an_expired_delete_command_is_not_executed() {
     store_block(&node.store, key(1), &bytes(100), true);
     let passed = node.node.seams.clock.now();
     drop_replica(Arc::clone(&node.node), key(1), passed).await.unwrap_err();
-    assert!(node.store.open_to_read(key(1), 100).is_ok());
+    assert!(node.store.replicas.open_to_read(key(1), 100).is_ok());
 }

@@ -2,7 +2,6 @@
 
 use doldam_proto::wire::member_service_server::{MemberService, MemberServiceServer};
 use doldam_proto::wire::{GroupView, MembersRequest};
-use tokio::sync::watch;
 
 use super::*;
 use crate::engine::namenode_choice::tests::{GROUP, lone, view_of};

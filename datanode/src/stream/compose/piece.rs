@@ -88,14 +88,14 @@ async fn read_local(
 ) -> Result<(), PieceError> {
     let source = wanted.source;
     let key = ReplicaKey { block: source.id, generation: source.generation };
-    let readable = node.store.open_to_read(key, source.length)?;
+    let readable = node.store.replicas.open_to_read(key, source.length)?;
     if !readable.is_known() {
         // Treat the block as missing. An abandoned block found at startup has no hashes yet, computing them is slow,
         // and other datanodes have the block too.
         return Err(StoreError::NotFound { key }.into());
     }
     let groups = readable.groups(source.length);
-    let groups = groups.map_err(|failure| node.store.judge(&readable, failure))?;
+    let groups = groups.map_err(|failure| node.store.replicas.judge(&readable, failure))?;
     if readable.file_offset() != source.offset
         || !groups_match_hash(&groups, &source.chaining_value)
     {
@@ -108,12 +108,12 @@ async fn read_local(
         buffer.resize((end - start) as usize, 0);
         let read = readable.data().read_exact_at(&mut buffer, start);
         read.map_err(|cause| readable.failed("reading a block", cause))
-            .map_err(|failure| node.store.judge(&readable, failure))?;
+            .map_err(|failure| node.store.replicas.judge(&readable, failure))?;
         let values = &groups[(start / GROUP_BYTES) as usize..groups_of(end)];
         if !match_hashes(source.offset + start, &buffer, values) {
             let what = format!("checksum mismatch from offset {start}");
             let damage = StoreError::Damaged { key, what };
-            return Err(node.store.judge(&readable, damage).into());
+            return Err(node.store.replicas.judge(&readable, damage).into());
         }
         take(wanted.take(start, &buffer)).map_err(PieceError::Storing)?;
         // Let the other streams on this thread run.

@@ -110,7 +110,7 @@ async fn pieces_from_here_and_elsewhere_are_joined_at_their_new_place() {
     assert_eq!(done.length, expected.len() as u64);
     assert_eq!(done.chaining_value, digest.chaining_value.to_bytes());
     assert!(done.root_value.is_empty());
-    here.store.verify(key(NEW), None).unwrap();
+    here.store.replicas.verify(key(NEW), None).unwrap();
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn compose_fails_over_to_the_next_source() {
     let piece = BlockPiece::whole(located(key(1), &content, replicas));
     let done = ask(&here, composed(0, vec![piece]), Vec::new()).await.unwrap();
     assert_eq!(done.chaining_value, tree_of(0, &content).1.chaining_value.to_bytes());
-    here.store.verify(key(NEW), None).unwrap();
+    here.store.replicas.verify(key(NEW), None).unwrap();
 }
 
 #[tokio::test]

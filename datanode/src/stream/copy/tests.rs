@@ -35,7 +35,7 @@ async fn copy(source: &TestNode, order: CopyOrder) -> Result<(), Failure> {
 }
 
 fn events(node: &TestNode) -> Vec<(ReplicaKey, ReplicaEvent)> {
-    node.store.pending_reports().take(Duration::ZERO, 100).events
+    node.store.reports.take(Duration::ZERO, 100).events
 }
 
 #[tokio::test]
@@ -49,7 +49,7 @@ async fn a_replica_of_any_size_is_copied_to_all_targets_which_report_it() {
         let order = order(&block, &[&one, &two]);
         copy(&source, order.clone()).await.unwrap();
         for target in [&one, &two] {
-            target.store.verify(key(1), None).unwrap();
+            target.store.replicas.verify(key(1), None).unwrap();
             let value = order.chaining_value;
             let stored = ReplicaEvent::Stored { length: length as u64, value };
             assert_eq!(events(target), [(key(1), stored)]);
@@ -75,12 +75,12 @@ async fn a_source_that_fails_its_own_check_copies_nothing_and_reports_itself() {
         target.until(|target| target.node.active_streams() == 0).await;
         for now in [0, 60] {
             let now = Duration::from_secs(now);
-            target.store.expire_partial_copies(VolumeIndex(0), now);
+            target.store.partial_copies.expire(VolumeIndex(0), now);
         }
         assert!(target.files().is_empty(), "what came before was kept for a while");
         assert!(events(&target).is_empty());
         assert!(matches!(&events(&source)[..], [(_, ReplicaEvent::Bad { .. })]), "{file} {at}");
-        let state = source.store.state().inventory.get(key(1)).unwrap();
+        let state = source.store.map.lock().inventory.get(key(1)).unwrap();
         assert!(!state.is_good());
     }
 }
@@ -102,7 +102,7 @@ async fn a_second_source_resumes_an_interrupted_copy() {
     target.until(|target| target.node.active_streams() == 0).await;
     let received = target.node.metrics.received_bytes();
     copy(&second, order(&block, &[&target])).await.unwrap();
-    target.store.verify(key(1), None).unwrap();
+    target.store.replicas.verify(key(1), None).unwrap();
     let sent_again = target.node.metrics.received_bytes() - received;
     assert_eq!(sent_again, block.len() as u64 - received, "2 MiB had come");
     assert_eq!(received, 2 * MIB as u64);
@@ -127,7 +127,7 @@ async fn a_full_target_is_named_in_the_error_and_the_source_stays_valid() {
     let failure = copy(&source, order(&block, &[&target])).await.unwrap_err();
     assert_eq!(failure.code, Code::Downstream);
     assert_eq!(failure.elsewhere.map(|(id, _)| id), Some(2));
-    assert!(source.store.find(key(1)).is_ok());
+    assert!(source.store.map.find(key(1)).is_ok());
     let nobody = CopyOrder { block: key(5).block, ..order(&block, &[&target]) };
     assert_eq!(copy(&source, nobody).await.unwrap_err().code, Code::NotFound);
 }
@@ -168,7 +168,7 @@ impl Pair {
     async fn time_of_copy(&self) -> Duration {
         let began = Instant::now();
         copy(&self.source, order(&self.block, &[&self.target])).await.unwrap();
-        self.target.store.verify(key(1), None).unwrap();
+        self.target.store.replicas.verify(key(1), None).unwrap();
         began.elapsed()
     }
 }

@@ -41,7 +41,7 @@ async fn a_failed_read_returns_its_error_code_and_the_connection_stays_usable() 
     let digest = tree_of(0, &block).1;
     store_block(&node.store, key(1), &block, true);
     store_block(&node.store, key(2), &block, true);
-    node.store.quarantine(key(2), "a test");
+    node.store.replicas.quarantine(key(2), "a test");
     let mut connection = node.connect().await;
     let newer = ReplicaKey { generation: Generation(2), ..key(1) };
     for (key, offset, length, expected) in [
@@ -86,7 +86,7 @@ async fn an_unreadable_sector_ends_the_read_quarantines_the_replica_and_reports_
     let cut = read_verified(&mut connection, key(1), &digest, 0, 3 << 20).await;
     let Err(ReadError::CutShort(failure)) = cut else { panic!("{cut:?}") };
     assert_eq!(failure.code(), Code::Corrupt);
-    let events = node.store.pending_reports().take(Duration::ZERO, 9).events;
+    let events = node.store.reports.take(Duration::ZERO, 9).events;
     assert!(
         matches!(&events[..], [(bad, ReplicaEvent::Bad { .. })] if *bad == key(1)),
         "{events:?}"
@@ -94,7 +94,7 @@ async fn an_unreadable_sector_ends_the_read_quarantines_the_replica_and_reports_
     let names: Vec<_> =
         node.files().into_iter().map(|path| path.starts_with("quarantine")).collect();
     assert_eq!(names, [true, true]);
-    assert!(!node.store.volumes()[0].has_failed(), "one bad sector is not a bad disk");
+    assert!(!node.store.disks.volumes()[0].has_failed(), "one bad sector is not a bad disk");
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn files_that_vanished_are_found_missing_and_reported() {
         let Err(ReadError::Refused(failure)) = refused else { panic!("{refused:?}") };
         assert_eq!(failure.code(), Code::Corrupt);
     }
-    assert_eq!(node.store.pending_reports().take(Duration::ZERO, 9).events.len(), 2);
+    assert_eq!(node.store.reports.take(Duration::ZERO, 9).events.len(), 2);
 }
 
 /// Flips a bit in one byte at a time: in all of a small replica's data and sidecar, and in a larger replica's sidecar
@@ -156,7 +156,7 @@ async fn flip_each(
     for (end, at) in data.chain((0..side_bytes).map(|at| ("side", at))) {
         let id = ids.replace(ids.get() + 1);
         store_block(&node.store, key(id), block, false);
-        node.store.sync_all_deferred(); // Gives the sidecar its final name.
+        node.store.deferred_syncs.sync_all_deferred(); // Gives the sidecar its final name.
         let name = format!("blocks/{:02x}/{id:016x}_1_{}.{end}", id % 64, block.len());
         let path = node.dir.path().join(name);
         let mut content = std::fs::read(&path).unwrap();
@@ -171,10 +171,10 @@ async fn flip_each(
             Err(ReadError::Unproved) => connection = node.connect().await,
             Err(ReadError::Refused(_) | ReadError::CutShort(_)) => {}
         }
-        assert!(node.store.verify(key(id), None).is_err(), "{end} byte {at}");
-        let held = node.store.state().inventory.get(key(id));
+        assert!(node.store.replicas.verify(key(id), None).is_err(), "{end} byte {at}");
+        let held = node.store.map.lock().inventory.get(key(id));
         assert_eq!(held.map(|held| held.is_good()), Some(false), "{end} byte {at}");
-        node.store.drop_replica(key(id)).unwrap();
+        node.store.replicas.drop_replica(key(id)).unwrap();
     }
 }
 
@@ -230,7 +230,7 @@ async fn uncached_frames_arrive_in_order_and_a_read_error_quarantines_the_replic
     let read = read_verified(&mut connection, key(1), &digest, 0, length).await;
     let Err(ReadError::CutShort(failure)) = read else { panic!("the read did not fail midway") };
     assert_eq!(failure.code(), Code::Corrupt);
-    assert!(node.store.find(key(1)).is_err());
+    assert!(node.store.map.find(key(1)).is_err());
 }
 
 #[tokio::test]

@@ -54,7 +54,7 @@ async fn only_full_frames_after_the_threshold_bypass_the_cache() {
 async fn the_setting_turns_direct_io_off() {
     let node = TestNode::start_with(1, |config| config.direct_io = false).await;
     put(key(1), &bytes(8 * MIB), &[&node], Durability::All).await.unwrap();
-    node.store.verify(key(1), None).unwrap();
+    node.store.replicas.verify(key(1), None).unwrap();
     assert_eq!(node.disk.direct_write_bytes(), 0);
 }
 
@@ -73,7 +73,7 @@ async fn a_stuck_write_is_neither_acknowledged_nor_readable_and_stalls_no_other_
     let (node, block) = (node(1, 0).await, bytes(2 * MIB));
     let mut stuck = stuck_write(&node, &block).await;
     put(key(2), &bytes(100), &[&node], Durability::All).await.unwrap();
-    assert!(node.store.open_to_read(key(1), 1).is_err());
+    assert!(node.store.replicas.open_to_read(key(1), 1).is_err());
 
     // Make the blocked write fail, so that any earlier acknowledgement would have been wrong.
     node.disk.fail(Operation::Write, "writing", 28);
@@ -85,7 +85,7 @@ async fn a_stuck_write_is_neither_acknowledged_nor_readable_and_stalls_no_other_
             other => panic!("{other:?}"),
         }
     }
-    assert!(!node.store.volumes()[0].has_failed());
+    assert!(!node.store.disks.volumes()[0].has_failed());
 }
 
 #[tokio::test]
@@ -93,9 +93,9 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
     let (node, block) = (node(1, 0).await, bytes(3 * MIB + 5));
     let stuck = stuck_write(&node, &block).await;
     let newer = of_generation(key(1), 2);
-    let take = node.store.begin_take_over(newer).unwrap();
+    let take = node.store.map.begin_take_over(newer).unwrap();
     node.until(|node| node.node.active_streams() == 0).await;
-    assert!(node.store.state().open.is_claimed_below(newer), "a write is still in progress");
+    assert!(node.store.map.lock().open.is_claimed_below(newer), "a write is still in progress");
     drop((take, stuck));
     node.disk.release();
     node.until_left(key(1), MIB as u64).await;
@@ -107,7 +107,7 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
     let write = WriteBlock { resume, ..write_request(newer, &[&node], Durability::All) };
     let rest = frames_after(0, &block, kept, MIB);
     send_write(&mut node.connect().await, write, &rest).await.1.unwrap();
-    node.store.verify(newer, None).unwrap();
+    node.store.replicas.verify(newer, None).unwrap();
     assert_eq!(node.disk.direct_write_bytes(), 2 * MIB as u64);
 }
 

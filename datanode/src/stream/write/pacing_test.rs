@@ -37,7 +37,7 @@ impl Setup {
         let write = write_request(key(id), &[&self.node], Durability::All);
         let mut connection = self.net.connect(&self.node).await;
         send_write(&mut connection, write, frames).await.1?;
-        self.node.store.verify(key(id), None).unwrap();
+        self.node.store.replicas.verify(key(id), None).unwrap();
         Ok(self.node.disk.syncs() - before)
     }
 
@@ -81,6 +81,6 @@ async fn a_failed_sync_of_a_step_fails_the_write_and_every_later_sync() {
     assert_eq!(setup.put(3, 2 * MIB).await.unwrap_err().code(), Code::NoSpace);
     node.disk.heal();
     assert_eq!(node.left(key(3)), Some(MIB as u64));
-    let file = node.store.state().open.get(key(3)).cloned().unwrap();
+    let file = node.store.map.lock().open.get(key(3)).cloned().unwrap();
     assert!(file.is_doubtful() && file.sync().is_err());
 }

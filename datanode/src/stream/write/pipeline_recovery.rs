@@ -73,8 +73,8 @@ async fn resume_here(
         let message = format!("cannot resume {key}: datanode {here} is not listed as having it");
         return Err(Failure::here(Code::BadRequest, message));
     }
-    let take = node.store.begin_take_over(key)?;
-    node.store.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
+    let take = node.store.map.begin_take_over(key)?;
+    node.store.map.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
     let start = Start {
         file_offset,
         length: resume.length,

@@ -46,7 +46,7 @@ async fn a_block_of_any_size_reaches_all_nodes_and_is_read_back_from_each() {
         let receipts: Vec<_> = done.replicas.iter().map(|r| (r.node_id, r.durable)).collect();
         assert_eq!(receipts, [(1, true), (2, true), (3, true)]);
         for node in &nodes {
-            node.store.verify(key, None).unwrap();
+            node.store.replicas.verify(key, None).unwrap();
             let mut connection = node.connect().await;
             let read = read_verified(&mut connection, key, &digest, 0, size as u64).await.unwrap();
             assert!(read == block, "{size} bytes from {}", node.address());
@@ -71,15 +71,15 @@ async fn each_durability_level_syncs_on_the_promised_datanodes_and_reports_it() 
         assert_eq!(durable, synced);
         for ((node, before), synced) in nodes.iter().zip(before).zip(synced) {
             let expected = if synced { ReplicaState::Final } else { ReplicaState::Unsynced };
-            let held = node.store.state().inventory.get(key(block_id)).unwrap();
+            let held = node.store.map.lock().inventory.get(key(block_id)).unwrap();
             assert_eq!(held.state, expected);
             // Three syncs: the data file, the sidecar and the directory.
             assert_eq!(node.disk.syncs() - before, if synced { 3 } else { 0 });
         }
     }
-    nodes[2].store.sync_all_deferred();
+    nodes[2].store.deferred_syncs.sync_all_deferred();
     for block_id in [2, 3] {
-        let held = nodes[2].store.state().inventory.get(key(block_id)).unwrap();
+        let held = nodes[2].store.map.lock().inventory.get(key(block_id)).unwrap();
         assert_eq!(held.state, ReplicaState::Final);
     }
 }
@@ -163,7 +163,7 @@ async fn a_corrupt_frame_is_rejected_and_earlier_verified_bytes_are_kept() {
         assert_eq!((failure.code(), failure.node_id), (Code::Checksum, 1), "{frame}, {place}");
         for node in &nodes {
             node.until(|node| node.node.active_streams() == 0).await;
-            assert_eq!(node.store.state().inventory.len(), 0);
+            assert_eq!(node.store.map.lock().inventory.len(), 0);
             assert!(node.left(key).is_none_or(|left| left <= (frame * MIB) as u64));
         }
         assert_eq!(nodes[0].left(key).unwrap_or(0), (frame * MIB) as u64);
@@ -190,7 +190,7 @@ async fn verified_bytes_are_kept_and_reported_when_the_sender_disconnects_mid_bl
     drop(connection);
     for node in &nodes {
         node.until_left(key(1), MIB as u64).await;
-        let events = node.store.pending_reports().take(Duration::ZERO, 9).events;
+        let events = node.store.reports.take(Duration::ZERO, 9).events;
         assert_eq!(events, [(key(1), ReplicaEvent::Open { length: MIB as u64 })]);
     }
 }
@@ -272,9 +272,9 @@ async fn a_rejected_write_returns_the_error_code_for_its_cause() {
     drop(writing);
     put(key(2), &bytes(100), &[&node], Durability::All).await.unwrap();
 
-    node.store.quarantine(held, "a test");
+    node.store.replicas.quarantine(held, "a test");
     put(held, &bytes(50), &[&node], Durability::All).await.unwrap();
-    assert_eq!(node.store.find(held).unwrap().length, 50);
+    assert_eq!(node.store.map.find(held).unwrap().length, 50);
     assert_eq!(node.files().len(), 4, "the bad one is gone: {:?}", node.files());
 }
 
@@ -316,7 +316,7 @@ async fn a_full_disk_refuses_early_and_survives_filling_up_in_mid_block() {
     let refused = put(key(1), &bytes(3 * MIB), &[&node], Durability::All).await;
     assert_eq!(code(refused), Code::NoSpace);
     node.until_left(key(1), MIB as u64).await;
-    assert!(!node.store.volumes()[0].has_failed(), "a full disk is not a broken one");
+    assert!(!node.store.disks.volumes()[0].has_failed(), "a full disk is not a broken one");
     node.disk.heal();
     put(of_generation(key(1), 2), &bytes(3 * MIB), &[&node], Durability::All).await.unwrap();
 }
@@ -345,8 +345,8 @@ async fn a_disk_that_fails_at_any_step_fails_the_write_and_leaves_what_is_verifi
         } else {
             node.until_empty().await;
         }
-        assert!(node.store.volumes()[0].has_failed(), "{operation:?} {path}");
-        assert_eq!(node.store.state().inventory.len(), 0);
+        assert!(node.store.disks.volumes()[0].has_failed(), "{operation:?} {path}");
+        assert_eq!(node.store.map.lock().inventory.len(), 0);
         // The failed data directory accepts no more blocks, even after the disk has recovered.
         node.disk.heal();
         let failure = put(key(2), &bytes(MIB), &[&node], Durability::All).await.unwrap_err();
@@ -371,24 +371,24 @@ async fn a_repair_copy_must_be_as_ordered_and_is_reported() {
     let failure = send_write(&mut node.connect().await, longer, &frames).await.1.unwrap_err();
     assert_eq!(failure.code(), Code::BadRequest);
     let now = Duration::ZERO;
-    assert!(node.store.pending_reports().take(now, 9).events.is_empty());
+    assert!(node.store.reports.take(now, 9).events.is_empty());
 
     let right = repair(block.len() as u64, value);
     send_write(&mut node.connect().await, right.clone(), &frames).await.1.unwrap();
     let stored = ReplicaEvent::Stored { length: block.len() as u64, value };
-    assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored.clone())]);
+    assert_eq!(node.store.reports.take(now, 9).events, [(key(1), stored.clone())]);
     // A repeated re-replication suggests that the namenode missed the report of the first, so the replica is reported
     // again.
     let failure = send_write(&mut node.connect().await, right, &frames).await.1.unwrap_err();
     assert_eq!(failure.code(), Code::Exists);
-    assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored)]);
+    assert_eq!(node.store.reports.take(now, 9).events, [(key(1), stored)]);
 }
 
 #[tokio::test]
 async fn a_client_write_causes_no_incremental_block_report() {
     let node = TestNode::start(1).await;
     put(key(1), &bytes(10), &[&node], Durability::All).await.unwrap();
-    assert!(node.store.pending_reports().take(Duration::ZERO, 9).events.is_empty());
+    assert!(node.store.reports.take(Duration::ZERO, 9).events.is_empty());
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ async fn node() -> TestNode {
 }
 
 fn saved(node: &TestNode) -> ScrubPosition {
-    load_position(node.store.volumes()[0])
+    load_position(node.store.disks.volumes()[0])
 }
 
 /// Runs the scrubber until it has completed one pass, stops it, and returns the saved position.
@@ -31,7 +31,7 @@ async fn one_pass(node: &TestNode) -> ScrubPosition {
 }
 
 fn bad_blocks(node: &TestNode) -> Vec<u64> {
-    let events = node.store.pending_reports().take(Duration::ZERO, 100).events;
+    let events = node.store.reports.take(Duration::ZERO, 100).events;
     let bad = events.into_iter().filter(|(_, event)| matches!(event, ReplicaEvent::Bad { .. }));
     bad.map(|(key, _)| key.block.0).collect()
 }
@@ -63,7 +63,7 @@ async fn a_pass_finds_flipped_bits_and_missing_truncated_and_swapped_files() {
     let position = one_pass(&node).await;
     assert_eq!((position.passes, position.under_way), (1, false));
     assert_eq!(bad_blocks(&node), [2, 3, 4, 5, 6, 7, 8]);
-    assert!(node.store.find(key(1)).is_ok() && node.store.find(key(9)).is_ok());
+    assert!(node.store.map.find(key(1)).is_ok() && node.store.map.find(key(9)).is_ok());
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn the_scrubber_resumes_from_its_saved_position() {
         pass_bytes: 200,
         ..Default::default()
     };
-    save_position(node.store.volumes()[0], &position).unwrap();
+    save_position(node.store.disks.volumes()[0], &position).unwrap();
     assert_eq!(saved(&node), position);
     let after = one_pass(&node).await;
     assert_eq!(bad_blocks(&node), [0_u64; 0]);
@@ -116,7 +116,7 @@ async fn each_volume_is_scrubbed_separately_and_a_failed_one_is_skipped() {
     store_block(&node.store, key(1), &bytes(100), true);
     assert_eq!(next_good(&node.store, VolumeIndex(0), None), Some(key(1)));
     assert_eq!(next_good(&node.store, VolumeIndex(1), None), None);
-    node.store.volumes()[0].mark_unresponsive(Duration::from_secs(1));
+    node.store.disks.volumes()[0].mark_unresponsive(Duration::from_secs(1));
     let path = node.dir.path().join("blocks/01/0000000000000001_1_100.data");
     std::fs::write(path, vec![0; 100]).unwrap();
     let scrubbing = scrub_volumes(Arc::clone(&node.node));

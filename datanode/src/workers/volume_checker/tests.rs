@@ -10,11 +10,11 @@ async fn node() -> TestNode {
 }
 
 fn watch(node: &TestNode) -> Watch {
-    Watch::new(Arc::clone(&node.node), Arc::clone(node.store.volumes()[0]))
+    Watch::new(Arc::clone(&node.node), Arc::clone(node.store.disks.volumes()[0]))
 }
 
 fn failure(node: &TestNode) -> Option<String> {
-    node.store.volumes()[0].failure()
+    node.store.disks.volumes()[0].failure()
 }
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn an_unresponsive_disk_is_marked_as_failed_and_not_accessed_again() {
     node.disk.hold_syncs();
     watch(&node).look().await;
     assert!(failure(&node).unwrap().contains("no response"), "{:?}", failure(&node));
-    let volume = &node.store.volumes()[0];
+    let volume = &node.store.disks.volumes()[0];
     assert!(volume.is_unresponsive() && volume.space().available == 0);
     let watch = watch(&node);
     watch.withdraw_replicas().await;
@@ -98,10 +98,10 @@ async fn last_replicas_on_a_read_only_volume_are_listed_again() {
     assert!(try_store_block(&node.store, key(9), &bytes(10), true).is_err());
     let watch = watch(&node);
     watch.withdraw_replicas().await;
-    assert!(node.store.state().inventory.root().is_empty());
-    assert!(node.store.drop_bad_replica(key(1)).unwrap());
+    assert!(node.store.map.lock().inventory.root().is_empty());
+    assert!(node.store.replicas.drop_bad_replica(key(1)).unwrap());
     watch.reverify_withdrawn().await;
-    let inventory = &node.store.state().inventory;
+    let inventory = &node.store.map.lock().inventory;
     assert_eq!((inventory.len(), inventory.withdrawn_count()), (2, 0));
     assert!(!inventory.root().is_empty());
 }
@@ -115,16 +115,16 @@ async fn a_removed_directory_is_not_searched_for_last_replicas() {
     watch.look().await;
     watch.withdraw_replicas().await;
     watch.reverify_withdrawn().await;
-    let inventory = &node.store.state().inventory;
+    let inventory = &node.store.map.lock().inventory;
     assert_eq!((inventory.withdrawn_count(), inventory.quarantined_count()), (1, 0));
 }
 
 #[tokio::test]
 async fn reported_free_space_is_cached_until_the_next_volume_check() {
     let node = node().await;
-    let before = node.store.volumes()[0].seen_space();
+    let before = node.store.disks.volumes()[0].seen_space();
     node.disk.limit_space(before.available / 2);
-    assert_eq!(node.store.volumes()[0].seen_space(), before);
+    assert_eq!(node.store.disks.volumes()[0].seen_space(), before);
     watch(&node).look().await;
-    assert!(node.store.volumes()[0].seen_space().available <= before.available / 2);
+    assert!(node.store.disks.volumes()[0].seen_space().available <= before.available / 2);
 }

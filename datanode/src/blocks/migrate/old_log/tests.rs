@@ -31,10 +31,10 @@ fn write_version_1(dir: &Path) {
 fn assert_upgraded(dir: &Path, blocks: u64) {
     let store = open_store(healthy_disk(), &[dir]);
     for block in 1..=blocks {
-        store.verify(key(block), None).unwrap();
-        assert!(store.is_synced(key(block)));
+        store.replicas.verify(key(block), None).unwrap();
+        assert!(store.map.is_synced(key(block)));
     }
-    assert_eq!(store.state().inventory.len(), blocks);
+    assert_eq!(store.map.lock().inventory.len(), blocks);
     let others: Vec<String> =
         files(dir).into_iter().filter(|it| !it.starts_with("packs/")).collect();
     assert_eq!(others, ["data", "side"].map(|it| format!("blocks/01/0000000000000001_1_100.{it}")));
@@ -53,7 +53,7 @@ fn a_full_disk_keeps_the_log_for_the_next_start() {
     let (dir, disk) = (temp_dir(), UnreliableDisk::untracked());
     write_version_1(dir.path());
     disk.fail(Operation::Write, ".pack", 28);
-    assert!(open_store(disk.handle(), &[dir.path()]).verify(key(2), None).is_err());
+    assert!(open_store(disk.handle(), &[dir.path()]).replicas.verify(key(2), None).is_err());
     // The first start has emptied the trash, so block 4 reappears.
     assert_upgraded(dir.path(), 4);
 }
@@ -66,5 +66,5 @@ fn the_log_of_a_previous_owner_is_discarded() {
         fs::remove_dir_all(dir.path().join(place)).unwrap();
     }
     fs::remove_file(dir.path().join("VERSION")).unwrap();
-    assert_eq!(open_store(healthy_disk(), &[dir.path()]).state().inventory.len(), 0);
+    assert_eq!(open_store(healthy_disk(), &[dir.path()]).map.lock().inventory.len(), 0);
 }

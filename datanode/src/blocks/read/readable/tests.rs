@@ -28,7 +28,7 @@ fn a_reader_never_misses_a_block_that_moves() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
-                let readable = store.open_to_read(key(1), 66_000).unwrap();
+                let readable = store.replicas.open_to_read(key(1), 66_000).unwrap();
                 let mut found = vec![0; 66_000];
                 readable.data().read_exact_at(&mut found, 0).unwrap();
                 assert!(found == content[..66_000]);
@@ -39,14 +39,14 @@ fn a_reader_never_misses_a_block_that_moves() {
         });
         drop(partial);
         for generation in 2..80 {
-            let take = store.begin_take_over(key(generation)).unwrap();
+            let take = store.map.begin_take_over(key(generation)).unwrap();
             let (partial, _) = store.take_over(take, start).unwrap();
             if generation % 3 == 0 {
                 partial.publish(&tree, &digest, false).unwrap();
             } else {
                 drop(partial);
             }
-            _ = store.drop_replica(key(generation - 1)).unwrap();
+            _ = store.replicas.drop_replica(key(generation - 1)).unwrap();
         }
         is_done.store(true, Ordering::Relaxed);
     });
@@ -56,10 +56,11 @@ fn a_reader_never_misses_a_block_that_moves() {
 fn short_missing_and_quarantined_replicas_have_distinct_errors() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store(healthy_disk(), &[dir.path()]);
-    let refusal = |length| store.open_to_read(ReplicaKey::new(1, 1), length).err().unwrap();
+    let refusal =
+        |length| store.replicas.open_to_read(ReplicaKey::new(1, 1), length).err().unwrap();
     assert!(matches!(refusal(1), StoreError::NotFound { .. }));
     crate::testing::store_block(&store, ReplicaKey::new(1, 1), &bytes(100), true);
     assert!(matches!(refusal(101), StoreError::TooShort { length: 101, .. }));
-    store.quarantine(ReplicaKey::new(1, 1), "a test");
+    store.replicas.quarantine(ReplicaKey::new(1, 1), "a test");
     assert!(matches!(refusal(100), StoreError::Quarantined { .. }));
 }

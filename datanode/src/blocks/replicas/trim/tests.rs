@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use doldam_runtime::Seams;
 
-use super::*;
+use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::startup::{open_directories, scan};
+use crate::blocks::storage::Storage;
+use crate::engine::startup_plan::Place;
 use crate::server::build_store;
 use crate::testing::open::{Fixture, append, fixture, key, take_over};
 use crate::testing::{Operation, bytes, store_block, tree_of};
@@ -16,7 +18,7 @@ const LONGER: usize = 1 << 20;
 
 fn data_file(fixture: &Fixture) -> PathBuf {
     let name = ReplicaName::whole(key(1), LENGTH as u64);
-    fixture.store.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data)
+    fixture.store.disks.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data)
 }
 
 fn file_bytes(path: &Path) -> usize {
@@ -35,7 +37,7 @@ fn appended(is_finalized: bool) -> Fixture {
         partial.write(LENGTH as u64, &content[LENGTH..]).unwrap();
         partial.advance(&tree_of(0, &content).0, LENGTH as u64).unwrap();
     }
-    fixture.store.trim(key(1).block);
+    fixture.store.replicas.trim(key(1).block);
     assert_eq!(file_bytes(&data_file(&fixture)), LONGER);
     fixture
 }
@@ -45,9 +47,9 @@ fn deleting_an_append_frees_its_bytes_even_on_a_full_disk() {
     for is_finalized in [false, true] {
         let fixture = appended(is_finalized);
         fixture.disk.fail(Operation::Rename, "trash", 28);
-        assert!(fixture.store.drop_replica(key(2)).unwrap());
+        assert!(fixture.store.replicas.drop_replica(key(2)).unwrap());
         assert_eq!(file_bytes(&data_file(&fixture)), LENGTH);
-        fixture.store.verify(key(1), None).unwrap();
+        fixture.store.replicas.verify(key(1), None).unwrap();
     }
 }
 
@@ -57,14 +59,15 @@ fn a_file_that_a_clone_shares_is_trimmed_only_by_a_start_after_the_clone_is_gone
     let path = data_file(&fixture);
     let clone = fixture.dir.path().join("clone");
     fs::hard_link(&path, &clone).unwrap();
-    assert!(fixture.store.drop_replica(key(2)).unwrap());
+    assert!(fixture.store.replicas.drop_replica(key(2)).unwrap());
     assert_eq!(file_bytes(&clone), LONGER);
 
     fs::remove_file(clone).unwrap();
     drop(fixture.store);
     let seams = Seams { disk: fixture.disk.handle(), ..Seams::system() };
     let (volumes, _) = open_directories(&seams, &[fixture.dir.path().to_owned()], 0).unwrap();
-    let found = scan(&volumes[0]).unwrap();
-    build_store(volumes, vec![found]).verify(key(1), None).unwrap();
+    let storage = Storage::of(&volumes[0]);
+    let found = scan(&storage).unwrap();
+    build_store(vec![storage], vec![found]).replicas.verify(key(1), None).unwrap();
     assert_eq!(file_bytes(&path), LENGTH);
 }

@@ -3,11 +3,13 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use doldam_runtime::disk::unreliable::{Bytes, Names, UnreliableDisk};
 use tempfile::TempDir;
 
 use super::*;
+use crate::blocks::store::BlockStore;
 use crate::testing::cluster::key;
 use crate::testing::{bytes, files, open_store, store_block};
 
@@ -28,7 +30,7 @@ fn found() -> Found {
 
 fn started(dir: TempDir, disk: UnreliableDisk) -> Found {
     let store = open_store(disk.handle(), &[dir.path()]);
-    store.queue_found_unsynced(vec![key(1)]);
+    store.deferred_syncs.queue_found_unsynced(vec![key(1)]);
     Found { dir, disk, store }
 }
 
@@ -39,10 +41,10 @@ impl Found {
 
     /// Runs the deferred sync, checks that the replica is intact and has no leftover files, and returns its state.
     fn after_sync(&self) -> ReplicaState {
-        self.store.sync_all_deferred();
-        self.store.verify(key(1), None).unwrap();
+        self.store.deferred_syncs.sync_all_deferred();
+        self.store.replicas.verify(key(1), None).unwrap();
         assert_eq!(files(self.dir.path()).len(), 2, "nothing is left beside");
-        self.store.find(key(1)).unwrap().state
+        self.store.map.find(key(1)).unwrap().state
     }
 }
 
@@ -64,8 +66,8 @@ fn without_free_space_a_replica_stays_unsynced_until_the_next_startup() {
     let found = found();
     found.disk.limit_space(LENGTH as u64 / 2);
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
-    assert_eq!(found.store.deferred_syncs().unverified(), 0);
-    assert!(!found.store.volumes()[0].has_failed());
+    assert_eq!(found.store.deferred_syncs.unverified(), 0);
+    assert!(!found.store.disks.volumes()[0].has_failed());
     let Found { dir, disk, store } = found;
     drop(store);
     disk.heal();
@@ -76,7 +78,7 @@ fn without_free_space_a_replica_stays_unsynced_until_the_next_startup() {
 fn a_rewrite_does_not_use_space_reserved_for_writers() {
     let found = found();
     found.disk.limit_space(2 * LENGTH as u64);
-    let promised = found.store.volumes()[0].reserve(LENGTH as u64 + 1000).unwrap();
+    let promised = found.store.disks.volumes()[0].reserve(LENGTH as u64 + 1000).unwrap();
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
     drop(promised);
 }
@@ -88,21 +90,21 @@ fn directory_entries_are_synced_even_without_free_space_for_a_rewrite() {
     let start = |disk: &UnreliableDisk| open_store(Arc::new(disk.clone()), &[dir.path()]);
     store_block(&start(&disk), key(1), &bytes(LENGTH), false);
     let store = start(&disk);
-    store.queue_found_unsynced(vec![key(1)]);
+    store.deferred_syncs.queue_found_unsynced(vec![key(1)]);
     disk.set_available(0);
-    store.sync_all_deferred();
+    store.deferred_syncs.sync_all_deferred();
     drop(store);
     disk.lose_power(Names::Synced, Bytes::Synced).unwrap();
     let store = start(&UnreliableDisk::over(dir.path()).unwrap());
-    store.verify(key(1), None).unwrap();
+    store.replicas.verify(key(1), None).unwrap();
 }
 
 #[test]
 fn a_rewrite_waits_while_the_replica_is_under_recovery() {
     let found = found();
-    let recovery = found.store.begin_recovery(key(1)).unwrap();
+    let recovery = found.store.map.begin_recovery(key(1)).unwrap();
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
-    assert_eq!(found.store.deferred_syncs().unverified(), 1);
+    assert_eq!(found.store.deferred_syncs.unverified(), 1);
     drop(recovery);
     assert_eq!(found.after_sync(), ReplicaState::Final);
 }

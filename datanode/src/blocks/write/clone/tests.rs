@@ -35,7 +35,7 @@ fn make(store: &Arc<BlockStore>, twin: &CloneRequest) -> Result<Assembled, Store
 /// Returns the number of hard links to a replica's data file.
 fn names(fixture: &Fixture, key: ReplicaKey, length: usize) -> u64 {
     let name = ReplicaName::whole(key, length as u64);
-    let path = fixture.store.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data);
+    let path = fixture.store.disks.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data);
     fs::metadata(path).unwrap().nlink()
 }
 
@@ -50,10 +50,10 @@ fn a_clone_of_a_full_block_shares_its_file_and_survives_deletion_of_the_original
     assert_eq!(names(&fixture, copy(), content.len()), 2);
     let fixture = restarted(fixture);
     for key in [original(), copy()] {
-        fixture.store.verify(key, None).unwrap();
+        fixture.store.replicas.verify(key, None).unwrap();
     }
-    fixture.store.drop_replica(original()).unwrap();
-    fixture.store.verify(copy(), None).unwrap();
+    fixture.store.replicas.drop_replica(original()).unwrap();
+    fixture.store.replicas.verify(copy(), None).unwrap();
     assert!(read(&fixture.store, copy(), content.len()) == content);
 }
 
@@ -64,16 +64,16 @@ fn truncating_and_appending_to_a_block_leaves_its_clone_unchanged() {
     store_block(store, original(), &content, true);
     make(store, &twin(&content, 2 * GROUP)).unwrap();
     let (there, newer) = (GROUP + 5, ReplicaKey::new(7, 2));
-    let take = store.begin_take_over(newer).unwrap();
+    let take = store.map.begin_take_over(newer).unwrap();
     let (mut partial, _) = store.take_over(take, start(&content[..there])).unwrap();
     partial.write(there as u64, &[0xff; 1000]).unwrap();
     let other = [&content[..there], &[0xff; 1000]].concat();
     let (tree, digest) = tree_of(0, &other);
     partial.advance(&tree, there as u64).unwrap();
     partial.publish(&tree, &digest, true).unwrap();
-    store.drop_replica(original()).unwrap();
+    store.replicas.drop_replica(original()).unwrap();
     assert!(read(store, newer, other.len()) == other);
-    store.verify(copy(), None).unwrap();
+    store.replicas.verify(copy(), None).unwrap();
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn partial_single_group_and_unsynced_blocks_are_copied_instead_of_linked() {
         let made = make(&fixture.store, &twin(&content, block_bytes)).unwrap();
         assert_eq!(made.digest, tree_of(0, &content).1, "{length}");
         assert_eq!(names(&fixture, copy(), length), 1, "{length}");
-        fixture.store.verify(copy(), None).unwrap();
+        fixture.store.replicas.verify(copy(), None).unwrap();
     }
 }
 
@@ -103,11 +103,11 @@ fn cloning_a_missing_mismatched_or_corrupt_replica_fails() {
         assert!(matches!(make(store, &wrong), Err(StoreError::OtherBytes { .. })));
     }
     let name = ReplicaName::whole(original(), content.len() as u64);
-    let path = store.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data);
+    let path = store.disks.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data);
     let mut spoiled = content.clone();
     spoiled[GROUP + 3] ^= 1;
     fs::write(path, spoiled).unwrap();
     assert!(matches!(make(store, &good), Err(StoreError::Damaged { .. })));
-    assert!(matches!(store.find(original()), Err(StoreError::Quarantined { .. })));
-    assert!(matches!(store.find(copy()), Err(StoreError::NotFound { .. })));
+    assert!(matches!(store.map.find(original()), Err(StoreError::Quarantined { .. })));
+    assert!(matches!(store.map.find(copy()), Err(StoreError::NotFound { .. })));
 }

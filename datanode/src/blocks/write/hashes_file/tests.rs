@@ -86,7 +86,7 @@ fn the_file_is_deleted_with_its_open_block() {
     let endings: [&dyn Fn(&Fixture); 4] = [
         &|fixture| finish(&fixture.store, 2, &content).unwrap(),
         &|fixture| append(&fixture.store, key(2), &content, 9),
-        &|fixture| assert!(fixture.store.drop_replica(key(1)).unwrap()),
+        &|fixture| assert!(fixture.store.replicas.drop_replica(key(1)).unwrap()),
         &|fixture| fs::remove_file(fixture.dir.path().join(DATA)).unwrap(),
     ];
     for (index, end) in endings.into_iter().enumerate() {

@@ -34,7 +34,7 @@ fn a_block_is_recovered_and_its_prefix_finalized_across_restarts() {
                 fixture = restarted(fixture);
             }
             // Older generation stamps are rejected, even after a restart.
-            let late = fixture.store.begin_take_over(key(4)).err().unwrap();
+            let late = fixture.store.map.begin_take_over(key(4)).err().unwrap();
             assert!(matches!(late, StoreError::OtherGeneration { .. }), "{late}");
             assert_eq!(recover(&fixture.store, 5).unwrap().groups, tree.groups());
 
@@ -44,8 +44,8 @@ fn a_block_is_recovered_and_its_prefix_finalized_across_restarts() {
             let (length, value) = (kept.len() as u64, tree_of(0, kept).1.chaining_value);
             let stored = (key(5), ReplicaEvent::Stored { length, value });
             assert_eq!(events.last(), Some(&stored));
-            fixture.store.verify(key(5), None).unwrap();
-            let replica = fixture.store.state().inventory.get(key(5)).unwrap();
+            fixture.store.replicas.verify(key(5), None).unwrap();
+            let replica = fixture.store.map.lock().inventory.get(key(5)).unwrap();
             assert_eq!((replica.length, replica.state), (length, ReplicaState::Final));
             // A repeated recovery reports the finalized length.
             assert_eq!(recover(&fixture.store, 5).unwrap().length, length);
@@ -61,10 +61,10 @@ fn a_disk_at_its_reserve_finalizes_a_recovered_block() {
     let content = bytes(GROUP + 5);
     drop(writer(&store, key(2), &content));
     disk.limit_space(RESERVE - 1);
-    assert!(store.volumes()[0].reserve(1).is_none());
+    assert!(store.disks.volumes()[0].reserve(1).is_none());
     recover(&store, 3).unwrap();
     finish(&store, 3, &content).unwrap();
-    store.verify(key(3), None).unwrap();
+    store.replicas.verify(key(3), None).unwrap();
 }
 
 #[test]
@@ -76,9 +76,9 @@ fn a_replica_opened_for_append_is_recovered_and_finalized_unchanged() {
     let found = recover(store, 3).unwrap();
     assert_eq!((found.written_under, found.length), (key(1), content.len() as u64));
     finish(store, 3, &content).unwrap();
-    store.verify(key(3), None).unwrap();
-    store.verify(key(1), None).unwrap();
-    let nothing = store.begin_recovery(ReplicaKey::new(9, 2)).unwrap();
+    store.replicas.verify(key(3), None).unwrap();
+    store.replicas.verify(key(1), None).unwrap();
+    let nothing = store.map.begin_recovery(ReplicaKey::new(9, 2)).unwrap();
     assert_eq!(store.recover(&nothing, recover_order(2)).unwrap().copy, None);
 }
 
@@ -107,9 +107,9 @@ fn recovery_reports_the_copy_that_has_the_visible_or_the_synced_bytes() {
     assert_eq!(told(8, Some(&lost), Some(&other)), (short, key(2), false, false));
     // The open block now has the generation stamp of the last recovery command, whichever copy was reported. So older
     // writers are rejected.
-    let late = store.begin_take_over(key(7)).err().unwrap();
+    let late = store.map.begin_take_over(key(7)).err().unwrap();
     assert!(matches!(late, StoreError::OtherGeneration { found: Generation(8), .. }), "{late}");
-    assert!(restarted(fixture).store.begin_take_over(key(7)).is_err());
+    assert!(restarted(fixture).store.map.begin_take_over(key(7)).is_err());
 }
 
 #[test]
@@ -133,14 +133,14 @@ fn recovery_fails_instead_of_reporting_no_replica_while_a_volume_is_unresponsive
     let content = content();
     assert_eq!(recover_from(store, 2, Some(&content), None).unwrap().copy, None);
     drop(writer(store, key(3), &content));
-    store.volumes()[0].mark_unresponsive(std::time::Duration::from_secs(1));
+    store.disks.volumes()[0].mark_unresponsive(std::time::Duration::from_secs(1));
     let more = [&content[..], &[1]].concat();
     for shown in [&content, &more] {
         let failed = recover_from(store, 4, Some(shown), None).unwrap_err();
         assert!(matches!(failed, StoreError::Disk { .. }), "{failed}");
     }
     let other = ReplicaKey::new(9, 2);
-    let failed = store.recover(&store.begin_recovery(other).unwrap(), recover_order(2));
+    let failed = store.recover(&store.map.begin_recovery(other).unwrap(), recover_order(2));
     assert!(matches!(failed, Err(StoreError::Disk { .. })), "{failed:?}");
 }
 
@@ -153,7 +153,7 @@ fn recovery_fails_instead_of_reporting_no_replica_if_the_block_failed_to_load() 
     let disk = UnreliableDisk::untracked();
     disk.fail(Operation::Open, "writing/", 5);
     let store = open_store(disk.handle(), &[dir.path()]);
-    assert_eq!(store.state().held(key(1)), []);
+    assert_eq!(store.map.lock().held(key(1)), []);
     let failed = recover_from(&store, 2, Some(&content()), None).unwrap_err();
     assert!(matches!(failed, StoreError::Disk { .. }), "{failed}");
 }
@@ -177,12 +177,12 @@ fn content() -> Vec<u8> {
 
 /// Checks that the block still starts with `content` and can be resumed, wherever the crash happened.
 fn still_has(store: &Arc<BlockStore>, content: &[u8], stop: Stop) {
-    store.sync_all_deferred();
+    store.deferred_syncs.sync_all_deferred();
     let length = content.len();
     // Check reads only after a process crash. After a power failure, a file may keep its name but lose its data.
     // Another copy then has the data, and the reader detects the bad one by its hash.
     if stop.is_process_crash() {
-        let held = store.state().held(key(9));
+        let held = store.map.lock().held(key(9));
         assert!(held.iter().any(|it| it.length >= length as u64), "{stop}: {held:?}");
         assert!(read(store, key(9), length) == content, "{stop}");
     }
@@ -190,7 +190,7 @@ fn still_has(store: &Arc<BlockStore>, content: &[u8], stop: Stop) {
     let (partial, _) = taken.unwrap_or_else(|cause| panic!("{stop}: {cause}"));
     let (tree, digest) = tree_of(0, content);
     partial.publish(&tree, &digest, true).unwrap();
-    store.verify(key(9), None).unwrap();
+    store.replicas.verify(key(9), None).unwrap();
     assert!(read(store, key(9), length) == content, "{stop}");
 }
 
@@ -253,7 +253,7 @@ fn a_block_left_open_by_a_failed_sync_is_made_durable_after_a_restart() {
     drop(store);
     disk.lose_power(Names::Synced, Bytes::Synced).unwrap();
     let store = start(UnreliableDisk::over(dir.path()).unwrap());
-    store.verify(key(2), None).unwrap();
+    store.replicas.verify(key(2), None).unwrap();
 }
 
 /// A durable block that is resumed must stay durable, even if its writer requests no sync. The old generation is
@@ -274,11 +274,11 @@ fn durable_bytes_stay_durable_when_published_without_a_sync() {
         let store = start(&disk);
         let (partial, tree) = take_over(&store, key(2), &content).unwrap();
         partial.publish(&tree, &tree.digest().unwrap(), false).unwrap();
-        assert_eq!(store.drop_replica(key(1)).unwrap(), was_whole);
+        assert_eq!(store.replicas.drop_replica(key(1)).unwrap(), was_whole);
         drop(store);
         disk.lose_power(Names::Kept, Bytes::Synced).unwrap();
         let store = start(&UnreliableDisk::over(dir.path()).unwrap());
-        store.verify(key(2), None).unwrap();
+        store.replicas.verify(key(2), None).unwrap();
     }
 }
 
@@ -301,8 +301,8 @@ fn check_going_on(setup: impl Fn(&Arc<BlockStore>), there: usize) {
         if synced || published { whole.len() } else { there }
     };
     crash_at_every_step(setup, work, |store, promised, stop| {
-        if store.find(key(1)).is_ok() {
-            store.verify(key(1), None).unwrap();
+        if store.map.find(key(1)).is_ok() {
+            store.replicas.verify(key(1), None).unwrap();
         }
         still_has(store, &whole[..promised], stop);
     });
@@ -339,22 +339,22 @@ fn bytes_survive_a_crash_at_every_step_of_recovering_and_finishing() {
             }
         };
         let work = |store: &Arc<BlockStore>| {
-            let Ok(take) = store.begin_recovery(key(3)) else { return false };
+            let Ok(take) = store.map.begin_recovery(key(3)) else { return false };
             let recovered = store.recover(&take, recover_order(3));
             drop(take);
             recovered.is_ok() && finish(store, 3, kept).is_ok()
         };
         crash_at_every_step(setup, work, |store, finished, stop| {
-            store.sync_all_deferred();
-            assert!(!finished || store.find(key(3)).is_ok(), "{stop}: it was finished");
+            store.deferred_syncs.sync_all_deferred();
+            assert!(!finished || store.map.find(key(3)).is_ok(), "{stop}: it was finished");
             // The namenode repeats its commands, which must have the same result as without the crash.
             let found = recover(store, 3).unwrap();
             assert!(found.length >= kept.len() as u64, "{stop}");
             assert!(found.written_under.generation >= key(2).generation, "{stop}");
-            if store.find(key(3)).is_err() {
+            if store.map.find(key(3)).is_err() {
                 finish(store, 3, kept).unwrap_or_else(|cause| panic!("{stop}: {cause}"));
             }
-            store.verify(key(3), None).unwrap();
+            store.replicas.verify(key(3), None).unwrap();
             assert!(read(store, key(3), kept.len()) == kept, "{stop}");
         });
     }

@@ -4,6 +4,7 @@ use doldam_proto::digest::BlockTree;
 
 use super::*;
 use crate::blocks::StoreError;
+use crate::blocks::store::BlockStore;
 use crate::blocks::write::partial::PartialReplica;
 use crate::testing::cluster::key;
 use crate::testing::{UnreliableDisk, bytes, healthy_disk, open_store, tree_of};
@@ -60,7 +61,7 @@ fn an_interrupted_copy_resumes_after_its_full_groups() {
         let (tree, digest) = tree_of(0, &content);
         copy.advance(&tree, kept as u64).unwrap();
         assert!(copy.publish(&tree, &digest, true).unwrap());
-        fixture.store.verify(key(1), None).unwrap();
+        fixture.store.replicas.verify(key(1), None).unwrap();
         assert_eq!(fixture.writing(), 0);
     }
 }
@@ -110,15 +111,15 @@ fn partial_copies_are_evicted_oldest_first_and_expire() {
     assert_eq!(fixture.writing(), KEPT_MAX.get());
     assert_eq!(fixture.groups_here(1, 2 * GROUP, true), 0, "the oldest");
     let first_look = Duration::from_secs(100);
-    fixture.store.expire_partial_copies(VOLUME, first_look);
-    fixture.store.expire_partial_copies(
-        VOLUME,
-        first_look + KEPT_FOR.saturating_sub(Duration::from_nanos(1)),
-    );
+    fixture.store.partial_copies.expire(VOLUME, first_look);
+    fixture
+        .store
+        .partial_copies
+        .expire(VOLUME, first_look + KEPT_FOR.saturating_sub(Duration::from_nanos(1)));
     assert_eq!(fixture.groups_here(count, 2 * GROUP, true), 1);
-    fixture.store.expire_partial_copies(VolumeIndex(1), first_look + KEPT_FOR);
+    fixture.store.partial_copies.expire(VolumeIndex(1), first_look + KEPT_FOR);
     assert_ne!(fixture.writing(), 0, "those are in another directory");
-    fixture.store.expire_partial_copies(VOLUME, first_look + KEPT_FOR);
+    fixture.store.partial_copies.expire(VOLUME, first_look + KEPT_FOR);
     assert_eq!(fixture.writing(), 0);
     assert_eq!(fixture.groups_here(2, 2 * GROUP, true), 0);
 }

@@ -1,6 +1,7 @@
 //! Tests of taking over or deleting abandoned open blocks, and of appending to replicas.
 
 use std::fs;
+use std::time::Duration;
 
 use doldam_proto::id::Generation;
 
@@ -16,7 +17,7 @@ const GROUP: usize = GROUP_BYTES as usize;
 const MIB: u64 = 1 << 20;
 
 fn open_keys(store: &BlockStore) -> Vec<ReplicaKey> {
-    store.state().open.iter().map(|(key, _)| key).collect()
+    store.map.lock().open.iter().map(|(key, _)| key).collect()
 }
 
 #[test]
@@ -31,10 +32,10 @@ fn verified_bytes_are_kept_and_reported_when_the_writer_disconnects() {
     assert_eq!(events(&store), [(key(1), left.clone())]);
     let path = dir.path().join("writing/00000000000001ab_1@0.data");
     assert!(fs::read(path).unwrap().starts_with(&content));
-    assert!(store.open_to_read(key(1), content.len() as u64 + 1).is_err());
+    assert!(store.replicas.open_to_read(key(1), content.len() as u64 + 1).is_err());
     assert!(read(&store, key(1), GROUP + 4) == content[..GROUP + 4]);
-    assert_eq!(store.used_bytes(VolumeIndex(0)), content.len() as u64);
-    assert_eq!(store.sweep(crate::blocks::replicas::sweep::Sweep::START, 100), None);
+    assert_eq!(store.map.used_bytes(VolumeIndex(0)), content.len() as u64);
+    assert_eq!(store.replicas.sweep(crate::blocks::replicas::sweep::Sweep::START, 100), None);
     assert_eq!(events(&store), [(key(1), left)]);
     assert!(matches!(store.begin_write(key(1), 0, MIB), Err(StoreError::Left { .. })));
 }
@@ -76,7 +77,7 @@ fn an_abandoned_open_block_is_truncated_renamed_and_resumed() {
             drop(partial);
             append(&fixture.store, key(4), &content, there);
             assert!(open_keys(&fixture.store).is_empty());
-            fixture.store.verify(key(4), None).unwrap();
+            fixture.store.replicas.verify(key(4), None).unwrap();
         }
     }
 }
@@ -110,7 +111,7 @@ fn an_append_shares_the_file_of_the_replica_and_neither_changes_the_other() {
     let mut partial = partial;
     partial.write(before as u64, &content[before..written]).unwrap();
     partial.advance(&tree_of(0, &content[..written]).0, before as u64).unwrap();
-    store.verify(key(1), None).unwrap();
+    store.replicas.verify(key(1), None).unwrap();
     assert!(read(store, key(1), before) == content[..before]);
     assert!(read(store, key(2), written) == content[..written]);
     drop(partial);
@@ -119,13 +120,13 @@ fn an_append_shares_the_file_of_the_replica_and_neither_changes_the_other() {
     // the replica and the open block are intact.
     let fixture = restarted(fixture);
     let store = &fixture.store;
-    store.verify(key(1), None).unwrap();
+    store.replicas.verify(key(1), None).unwrap();
     assert!(read(store, key(2), written) == content[..written]);
     append(store, key(3), &content, written);
-    store.verify(key(1), None).unwrap();
-    store.verify(key(3), None).unwrap();
-    assert!(store.drop_replica(key(1)).unwrap());
-    store.verify(key(3), None).unwrap();
+    store.replicas.verify(key(1), None).unwrap();
+    store.replicas.verify(key(3), None).unwrap();
+    assert!(store.replicas.drop_replica(key(1)).unwrap());
+    store.replicas.verify(key(3), None).unwrap();
 }
 
 #[test]
@@ -133,7 +134,7 @@ fn an_unsynced_replica_is_synced_before_an_append_shares_its_file() {
     let fixture = fixture();
     let content = bytes(GROUP + 9);
     store_block(&fixture.store, key(1), &content, false);
-    let state = || fixture.store.find(key(1)).unwrap().state;
+    let state = || fixture.store.map.find(key(1)).unwrap().state;
     assert_eq!(state(), ReplicaState::Unsynced);
     drop(take_over(&fixture.store, key(2), &content).unwrap());
     assert_eq!(state(), ReplicaState::Final);
@@ -149,7 +150,7 @@ fn an_append_copies_the_file_if_a_hard_link_fails() {
         fixture.disk.fail(Operation::Link, "writing", errno);
         append(&fixture.store, key(of), &content, GROUP);
         fixture.disk.heal();
-        fixture.store.verify(key(of), None).unwrap();
+        fixture.store.replicas.verify(key(of), None).unwrap();
     }
 }
 
@@ -164,7 +165,7 @@ fn an_append_does_not_write_into_the_file_of_a_longer_replica() {
     let divergent = [&content[..100], &other].concat();
     append(store, key(3), &divergent, 100);
     for key in [key(1), key(2), key(3)] {
-        store.verify(key, None).unwrap();
+        store.replicas.verify(key, None).unwrap();
     }
 }
 
@@ -177,8 +178,8 @@ fn truncation_copies_the_bytes_and_leaves_the_old_replica_intact() {
         let mut other = content[..cut].to_vec();
         other.extend_from_slice(&[9; 77]);
         append(&store, key(of), &other, cut);
-        store.verify(key(of), None).unwrap();
-        store.verify(key(1), None).unwrap();
+        store.replicas.verify(key(of), None).unwrap();
+        store.replicas.verify(key(1), None).unwrap();
     }
     assert_eq!(files(dir.path()).len(), 8);
 }
@@ -195,8 +196,8 @@ fn a_corrupt_replica_is_neither_copied_to_a_new_generation_nor_appended_to() {
         fs::write(path, rotten).unwrap();
         let refused = take_over(&store, key(2), &content[..length]).err().unwrap();
         assert!(matches!(refused, StoreError::Damaged { .. }), "{refused}");
-        assert!(!store.state().inventory.get(key(1)).unwrap().is_good());
-        assert!(!store.volumes()[0].has_failed());
+        assert!(!store.map.lock().inventory.get(key(1)).unwrap().is_good());
+        assert!(!store.disks.volumes()[0].has_failed());
         assert!(open_keys(&store).is_empty());
     }
 }
@@ -227,7 +228,7 @@ fn a_replica_damaged_by_a_power_failure_is_not_resumed() {
     let refused = take_over(&store, key(2), &content).err().unwrap();
     assert!(matches!(refused, StoreError::Damaged { .. }), "{refused}");
     assert!(open_keys(&store).is_empty());
-    assert!(!store.state().inventory.get(key(1)).unwrap().is_good());
+    assert!(!store.map.lock().inventory.get(key(1)).unwrap().is_good());
 }
 
 #[tokio::test]
@@ -237,12 +238,12 @@ async fn a_takeover_fences_the_older_writer_and_waits_for_it_to_exit() {
     let content = bytes(100);
     let partial = writer(store, key(1), &content);
     let fenced = partial.fenced();
-    let take = store.begin_take_over(key(2)).unwrap();
+    let take = store.map.begin_take_over(key(2)).unwrap();
     assert!(fenced.is_cancelled());
     let short = Duration::from_millis(1);
-    let still_there = store.wait_for_older_writers(key(2), short).await.unwrap_err();
+    let still_there = store.map.wait_for_older_writers(key(2), short).await.unwrap_err();
     assert!(matches!(still_there, StoreError::BeingWritten { .. }), "{still_there}");
-    let waiting = store.wait_for_older_writers(key(2), Duration::from_secs(30));
+    let waiting = store.map.wait_for_older_writers(key(2), Duration::from_secs(30));
     let leaving = async { drop(partial) };
     let (out, ()) = tokio::join!(waiting, leaving);
     out.unwrap();
@@ -256,8 +257,8 @@ fn the_newer_of_two_concurrent_takeovers_wins() {
     let store = &fixture.store;
     let content = bytes(100);
     drop(writer(store, key(1), &content));
-    let slow = store.begin_take_over(key(2)).unwrap();
-    let fast = store.begin_take_over(key(3)).unwrap();
+    let slow = store.map.begin_take_over(key(2)).unwrap();
+    let fast = store.map.begin_take_over(key(3)).unwrap();
     let refused = store.take_over(slow, start(&content)).err().unwrap();
     assert!(matches!(refused, StoreError::OtherGeneration { .. }), "{refused}");
     store.take_over(fast, start(&content)).unwrap();
@@ -269,10 +270,10 @@ fn an_open_block_is_deleted_only_by_a_command_for_its_generation() {
     drop(writer(&store, key(2), &bytes(100)));
     _ = events(&store);
     for other in [1, 3] {
-        assert!(!store.drop_replica(key(other)).unwrap());
+        assert!(!store.replicas.drop_replica(key(other)).unwrap());
     }
-    assert!(!store.drop_bad_replica(key(2)).unwrap());
-    assert!(store.drop_replica(key(2)).unwrap());
+    assert!(!store.replicas.drop_bad_replica(key(2)).unwrap());
+    assert!(store.replicas.drop_replica(key(2)).unwrap());
     assert_eq!(events(&store), [(key(2), ReplicaEvent::Dropped)]);
     assert!(files(dir.path()).is_empty());
     let late = store.begin_write(key(1), 0, MIB).err().unwrap();
@@ -287,8 +288,8 @@ fn an_older_open_block_stays_when_a_newer_generation_is_published() {
     drop(writer(store, key(1), &content));
     store_block(store, key(2), &content, true);
     assert_eq!(open_keys(store), [key(1)]);
-    assert!(store.drop_replica(key(1)).unwrap());
-    store.verify(key(2), None).unwrap();
+    assert!(store.replicas.drop_replica(key(1)).unwrap());
+    store.replicas.verify(key(2), None).unwrap();
 }
 
 #[test]

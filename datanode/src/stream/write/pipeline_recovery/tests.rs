@@ -130,7 +130,7 @@ async fn check_all(nodes: &[&TestNode], key: ReplicaKey, block: &[u8], done: &wi
     let receipts: Vec<u32> = done.replicas.iter().map(|receipt| receipt.node_id).collect();
     assert_eq!(receipts, expected);
     for node in nodes {
-        node.store.verify(key, None).unwrap();
+        node.store.replicas.verify(key, None).unwrap();
         assert_eq!(read_all(node, key, block).await.generation, key.generation.0);
     }
 }
@@ -453,7 +453,7 @@ async fn the_old_generation_stays_readable_after_an_append_or_truncation() {
         check_all(&pipeline, next, &written, &done).await;
         for node in [one, two] {
             read_all(node, key(id), &block[..length]).await;
-            node.store.verify(key(id), None).unwrap();
+            node.store.replicas.verify(key(id), None).unwrap();
         }
     }
 }
@@ -465,7 +465,7 @@ async fn a_read_with_a_known_length_is_served_from_another_generation_and_names_
     store_block(&one.store, key(1), &block[..GROUP + 5], true);
     let next = of_generation(key(1), 2);
     go_on(next, &block, GROUP + 5, &[&one], &[&one]).await.unwrap();
-    assert!(one.store.drop_replica(key(1)).unwrap());
+    assert!(one.store.replicas.drop_replica(key(1)).unwrap());
     assert_eq!(read_all(&one, key(1), &block[..GROUP + 5]).await.generation, 2);
     assert_eq!(read_all(&one, of_generation(key(1), 7), &block).await.generation, 2);
     let exact = ReadBlock { block_length: None, ..read_request(key(1), 5, 0, 5) };
