@@ -444,8 +444,10 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
     if judged == Duplicate::LeaveSecond && !first.is_good() {
         judged = resolve_duplicate(&first, &second, || false);
     }
-    let (kept, other) = (directory(&first), directory(&second));
-    let (kept, other) = (kept.display(), other.display());
+    let kept = directory(&first);
+    let other = directory(&second);
+    let kept = kept.display();
+    let other = other.display();
     warn!(%key, first = %kept, second = %other, ?judged, "replica found in two data directories");
     match judged {
         Duplicate::RemoveSecond => store.disks.storage(second.volume).delete_duplicate(key, second),

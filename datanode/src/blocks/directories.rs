@@ -53,11 +53,13 @@ pub(crate) struct Unlisted {
 impl Unlisted {
     pub(crate) fn find(disk: &dyn Disk, configured: &[Layout]) -> Self {
         let mut found = Self::default();
-        let mut seen: BTreeSet<_> = configured.iter().map(|it| absolute(it.root())).collect();
+        let mut seen: BTreeSet<_> =
+            configured.iter().map(|layout| absolute(layout.root())).collect();
         let mut known = KnownDirectories::read(disk, configured).paths;
-        let identity =
-            |layout: &Layout| read_identity(disk, layout).ok().flatten().map(|it| it.node);
-        for layout in configured.iter().filter(|it| has_marker(disk, &it.added_marker())) {
+        let identity = |layout: &Layout| {
+            read_identity(disk, layout).ok().flatten().map(|identity| identity.node)
+        };
+        for layout in configured.iter().filter(|layout| has_marker(disk, &layout.added_marker())) {
             if let Err(cause) = set_marker(disk, &layout.added_marker(), false) {
                 warn!(directory = %layout.root().display(), %cause, "cannot delete the ADDED file");
             }
@@ -84,8 +86,8 @@ impl Unlisted {
 
 /// Whether `layout` is one of `others` under another path, or is used by another process.
 fn is_among(disk: &dyn Disk, layout: &Layout, others: &[Layout]) -> bool {
-    let formatted = others.iter().filter(|it| has_marker(disk, &it.version_file()));
-    let _locks: Vec<_> = formatted.map(|it| disk.lock_dir(it.root())).collect();
+    let formatted = others.iter().filter(|other| has_marker(disk, &other.version_file()));
+    let _locks: Vec<_> = formatted.map(|other| disk.lock_dir(other.root())).collect();
     disk.lock_dir(layout.root()).is_err_and(|cause| cause.kind() == io::ErrorKind::WouldBlock)
 }
 
@@ -170,7 +172,8 @@ impl KnownDirectories {
     /// after all directories are formatted: a directory that is listed but still empty would count as missing after a
     /// crash.
     pub(super) fn record(&self, volumes: &[Arc<Volume>]) {
-        let paths: BTreeSet<_> = volumes.iter().map(|it| absolute(it.layout().root())).collect();
+        let paths: BTreeSet<_> =
+            volumes.iter().map(|volume| absolute(volume.layout().root())).collect();
         for removed in self.paths.difference(&paths) {
             warn!(directory = %removed.display(), "a data directory is no longer configured; forgetting it");
         }

@@ -75,7 +75,7 @@ impl Disks {
     /// Returns all directories, except drained ones that have been added again.
     pub(crate) fn current(&self) -> Vec<&Arc<Volume>> {
         let is_last = |volume: &Volume| {
-            self.named(volume.layout().root()).is_some_and(|it| it.index() == volume.index())
+            self.named(volume.layout().root()).is_some_and(|last| last.index() == volume.index())
         };
         self.all().filter(|volume| !volume.is_released() || is_last(volume)).collect()
     }
@@ -98,8 +98,11 @@ impl Disks {
         &self,
         needed: u64,
     ) -> Result<(Arc<Volume>, Reservation), StoreError> {
-        let candidates: Vec<_> =
-            self.all().filter(|it| !it.is_released()).map(|volume| volume.candidate()).collect();
+        let candidates: Vec<_> = self
+            .all()
+            .filter(|volume| !volume.is_released())
+            .map(|volume| volume.candidate())
+            .collect();
         let best = candidates.iter().map(|candidate| candidate.available).max().unwrap_or(0);
         if candidates.iter().all(|candidate| candidate.failed) {
             return Err(StoreError::NoDirectory);
@@ -159,7 +162,7 @@ impl Disks {
         let is_unlisted = origin == Origin::Command
             && config.dirs.iter().all(|dir| absolute(dir) != absolute(&path));
         let former = self.named(&path);
-        if let Some(volume) = former.filter(|it| !it.is_released()) {
+        if let Some(volume) = former.filter(|volume| !volume.is_released()) {
             check_works(volume)?;
             let resumed =
                 volume.set_unlisted(is_unlisted).and_then(|()| volume.set_draining(false));
@@ -217,18 +220,26 @@ impl Disks {
     fn introduce(&self, new: &Volume, is_unlisted: bool) -> Result<(), DirectoryError> {
         let marked = new.set_unlisted(is_unlisted).and_then(|()| new.set_draining(false));
         marked.map_err(DirectoryError::io("writing to the directory"))?;
-        let working: Vec<&Volume> =
-            self.volumes().into_iter().map(AsRef::as_ref).filter(|it| !it.has_failed()).collect();
-        let group = |it: &&Volume| {
-            read_file_bounded(it.disk(), &it.layout().group_file(), GROUP_FILE_BYTES_MAX).ok()
+        let working: Vec<&Volume> = self
+            .volumes()
+            .into_iter()
+            .map(AsRef::as_ref)
+            .filter(|volume| !volume.has_failed())
+            .collect();
+        let group = |volume: &&Volume| {
+            read_file_bounded(volume.disk(), &volume.layout().group_file(), GROUP_FILE_BYTES_MAX)
+                .ok()
         };
         if let Some(group) = working.iter().find_map(group) {
             let written = write_file_durably(new.disk(), &new.layout().group_file(), &group);
             written.map_err(DirectoryError::io("writing the GROUP file"))?;
         }
         let all = self.all().map(AsRef::as_ref).chain([new]);
-        let paths: BTreeSet<_> = all.map(|it| absolute(it.layout().root())).collect();
-        [new].into_iter().chain(working).try_for_each(|it| update(it.disk(), it.layout(), &paths))
+        let paths: BTreeSet<_> = all.map(|volume| absolute(volume.layout().root())).collect();
+        [new]
+            .into_iter()
+            .chain(working)
+            .try_for_each(|volume| update(volume.disk(), volume.layout(), &paths))
     }
 }
 

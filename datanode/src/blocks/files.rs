@@ -311,7 +311,8 @@ impl ReplicaFiles {
 
     /// Gives the synced `.copy` file of `name` its sidecar and its final name.
     pub(super) fn publish_copy(&self, name: &ReplicaName, sidecar: &[u8]) -> io::Result<()> {
-        let (disk, file) = (self.volume.disk(), |place, kind| self.path(place, name, kind));
+        let disk = self.volume.disk();
+        let file = |place, kind| self.path(place, name, kind);
         let aside = file(Place::Writing, FileKind::Side);
         let unsynced = file(Place::Blocks, FileKind::UnsyncedSide);
         let renamed = create_replacing(&self.volume, &aside).and_then(|side| {

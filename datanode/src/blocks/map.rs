@@ -166,7 +166,8 @@ impl ReplicaMap {
 
     /// Withdraws every replica of a failed data directory from block reports. Returns how many were withdrawn.
     pub(crate) fn withdraw_replicas(&self, volume: VolumeIndex) -> u64 {
-        let (mut after, mut count) = (None, 0);
+        let mut after = None;
+        let mut count = 0;
         loop {
             let mut state = self.lock();
             let slice = state.inventory.slice_after(after, SLICE.get());
@@ -204,7 +205,7 @@ impl ReplicaMap {
     pub(crate) fn to_recheck(&self, max: usize) -> Vec<ReplicaKey> {
         let state = &mut *self.lock();
         let inventory = &state.inventory;
-        state.rechecked.retain(|key, _| inventory.get(*key).is_some_and(|it| !it.is_good()));
+        state.rechecked.retain(|key, _| inventory.get(*key).is_some_and(|held| !held.is_good()));
         // Return early if possible, because listing the quarantined replicas walks the whole inventory.
         if inventory.quarantined_count() == state.rechecked.len() as u64 {
             return Vec::new();

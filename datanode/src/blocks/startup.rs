@@ -106,7 +106,8 @@ pub(crate) fn open_layouts(
     let mut opened = Vec::new();
     for (layout, index) in layouts.into_iter().zip(0..) {
         let disk = Arc::clone(&seams.disk);
-        let (index, stand_in) = (VolumeIndex(index), Arc::clone(&disk));
+        let index = VolumeIndex(index);
+        let stand_in = Arc::clone(&disk);
         if let Some(why) = known.why_missing(&*disk, &layout, auto_format) {
             opened.push((Volume::missing(disk, layout, index, why), None));
             continue;
@@ -330,7 +331,8 @@ fn keep_open(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
         scan.removed += 1;
         return;
     }
-    let (file_offset, length) = (entry.name.file_offset.unwrap_or_default(), entry.bytes);
+    let file_offset = entry.name.file_offset.unwrap_or_default();
+    let length = entry.bytes;
     scan.open.push(FoundOpen { key, file_offset, length, hashes: None });
 }
 

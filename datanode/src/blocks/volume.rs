@@ -401,7 +401,7 @@ impl Volume {
         let places = places.into_iter().map(|place| layout.place(place));
         for directory in places.chain(has_packs().then(|| layout.packs())) {
             let found = self.disk.file_bytes(&directory);
-            let found = found.and_then(|it| it.ok_or(io::ErrorKind::NotFound.into()));
+            let found = found.and_then(|bytes| bytes.ok_or(io::ErrorKind::NotFound.into()));
             found.map_err(during("checking its contents", directory))?;
         }
         self.write_check_file().map_err(during("writing to it", layout.check_file()))

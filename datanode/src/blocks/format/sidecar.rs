@@ -205,7 +205,8 @@ impl Sidecar {
         });
         let header =
             header.map_err(|cause| StoreError::Damaged { key, what: cause.to_string() })?;
-        let (was_requested, nodes) = (AtomicBool::new(false), OnceLock::new());
+        let was_requested = AtomicBool::new(false);
+        let nodes = OnceLock::new();
         Ok(Self { path: path.to_owned(), file, header, was_requested, nodes })
     }
 
@@ -220,7 +221,8 @@ impl Sidecar {
         let header = SidecarHeader { key, length, file_offset, value, nodes_hash };
         let mut bytes = vec![0; SIDECAR_HEADER_BYTES + VALUE_BYTES]; // The header is never read from the file.
         bytes[SIDECAR_HEADER_BYTES..].copy_from_slice(&value.0);
-        let (file, was_requested) = (Box::new(MemoryFile(bytes)), AtomicBool::new(false));
+        let file = Box::new(MemoryFile(bytes));
+        let was_requested = AtomicBool::new(false);
         Self { path: PathBuf::new(), file, header, was_requested, nodes: OnceLock::new() }
     }
 
@@ -252,7 +254,8 @@ impl Sidecar {
         // Group nearby indexes into runs, and fetch each run with a single read.
         let mut runs: Vec<(usize, Vec<u8>)> = Vec::new();
         for run in sorted.chunk_by(|place, next| next - place <= GAP_NODES_MAX) {
-            let (first, last) = (run[0], run[run.len() - 1]);
+            let first = run[0];
+            let last = run[run.len() - 1];
             let mut nodes = vec![0; (last - first + 1) * VALUE_BYTES];
             self.read_at(&mut nodes, first)?;
             runs.push((first, nodes));
@@ -288,7 +291,8 @@ impl Sidecar {
     /// Returns [`StoreError::Damaged`] if the file's length or the hash is wrong, and [`StoreError::Disk`] if the file
     /// cannot be read.
     pub(crate) fn read_all_nodes(&self) -> Result<Vec<u8>, StoreError> {
-        let (found, expected) = (self.file.len(), sidecar_bytes(self.header.length));
+        let found = self.file.len();
+        let expected = sidecar_bytes(self.header.length);
         let found = found.map_err(StoreError::disk(&self.path, "reading a sidecar"))?;
         if found != expected {
             let what = format!("its sidecar has {found} bytes instead of {expected}");

@@ -151,7 +151,7 @@ impl ReplicaMap {
         key: ReplicaKey,
     ) -> Option<(Replica, Claim)> {
         let mut state = self.lock();
-        let replica = state.inventory.get(key).filter(|it| it.state == ReplicaState::Final)?;
+        let replica = state.inventory.get(key).filter(|held| held.state == ReplicaState::Final)?;
         let is_taken =
             !state.open.is_in_use(key.block) && state.open.take(key, Claimed::Taken).is_ok();
         is_taken.then(|| (replica, Claim::held(self, key)))

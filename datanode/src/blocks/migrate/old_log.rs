@@ -42,7 +42,8 @@ pub(crate) fn replay(volume: &Volume, loader: &mut Loader<'_>) -> io::Result<()>
             newest.remove(&key);
         }
     }
-    let (mut directories, mut records) = (BTreeSet::new(), Vec::new());
+    let mut directories = BTreeSet::new();
+    let mut records = Vec::new();
     for (key, format::Record { header, sidecar, data, .. }) in newest {
         let name = ReplicaName::whole(key, header.length);
         let bytes =
@@ -54,7 +55,8 @@ pub(crate) fn replay(volume: &Volume, loader: &mut Loader<'_>) -> io::Result<()>
             directories.insert(volume.layout().directory(Place::Blocks, key.block));
             continue;
         }
-        let (length, file_offset) = (header.length as u32, header.file_offset);
+        let length = header.length as u32;
+        let file_offset = header.file_offset;
         records
             .push(Record { header: Header { key, length, file_offset, hash: header.value }, data });
     }

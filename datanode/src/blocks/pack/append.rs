@@ -117,7 +117,8 @@ impl Packs {
             return Ok(Vec::new());
         }
         let mut queue = self.appender.queue.lock();
-        let (batch, first) = (Arc::clone(&queue.next), queue.records.len());
+        let batch = Arc::clone(&queue.next);
+        let first = queue.records.len();
         let own = first..first + records.len();
         queue.records.extend(records);
         while queue.is_writing && batch.outcome.get().is_none() {
@@ -172,7 +173,8 @@ impl Packs {
         let put = |Record { header, data }: &Record| {
             pack.name.put_record(start, &mut bytes, header, data)
         };
-        let (entries, end): (Vec<Entry>, _) = (records.iter().map(put).collect(), start + live);
+        let entries: Vec<Entry> = records.iter().map(put).collect();
+        let end = start + live;
         assert_eq!(bytes.len(), live as usize, "a batch has the size that is accounted for it");
         let written = pack.file.write_all_at(&bytes, start.into()).and_then(|()| {
             if end > pack.zeroed_to && end < size && !self.pressure().is_full() {
@@ -202,7 +204,8 @@ impl Packs {
                 "pack {number} has all records of {usage:?}"
             );
         });
-        let slots = entries.iter().map(|it| PackSlot { pack: number, offset: it.offset }).collect();
+        let slots =
+            entries.iter().map(|entry| PackSlot { pack: number, offset: entry.offset }).collect();
         pack.entries.extend(entries);
         if end < size {
             *open = Some(pack);
@@ -261,7 +264,9 @@ impl Packs {
     /// valid index is scanned.
     pub(super) fn write_index(&self, name: &PackName, entries: &[Entry]) {
         let created = create_replacing(&self.volume, &self.path(name, PackFile::Index));
-        if let Err(cause) = created.and_then(|it| it.write_all_at(&name.encode_index(entries), 0)) {
+        if let Err(cause) =
+            created.and_then(|index| index.write_all_at(&name.encode_index(entries), 0))
+        {
             debug!(pack = %name, %cause, "cannot write the index of a pack");
         }
     }

@@ -30,7 +30,8 @@ impl Packs {
 
     fn delete_pack(&self, name: &PackName) -> io::Result<()> {
         let usage = self.table.lock().packs.get(&name.number).map(|pack| pack.usage);
-        let is_unused = usage.is_none_or(|it| it.live == 0 && !it.is_open && !it.is_kept);
+        let is_unused =
+            usage.is_none_or(|usage| usage.live == 0 && !usage.is_open && !usage.is_kept);
         assert!(is_unused, "pack {name} is deleted only if it is sealed and empty: {usage:?}");
         // The order of `PackFile::ALL` must also hold after a power failure.
         for kind in [PackFile::Index, PackFile::Records] {
@@ -101,7 +102,12 @@ impl Packs {
     ) -> Result<(), StoreError> {
         let suspects: BTreeSet<NonZeroU32> = {
             let table = self.table.lock();
-            table.packs.iter().filter(|(_, it)| it.usage.is_suspect).map(|(it, _)| *it).collect()
+            table
+                .packs
+                .iter()
+                .filter(|(_, pack)| pack.usage.is_suspect)
+                .map(|(number, _)| *number)
+                .collect()
         };
         // No further write may be acknowledged in such a pack.
         for pack in &suspects {
@@ -134,7 +140,8 @@ impl Packs {
                 self.delete_records(name.number, &moved);
             }
             if pressure.is_tight() {
-                live.entries.retain(|it| moved.binary_search(&(it.offset, it.length)).is_err());
+                live.entries
+                    .retain(|entry| moved.binary_search(&(entry.offset, entry.length)).is_err());
                 self.truncate_pack(name, &live).map_err(failed("truncating a pack"))?;
             }
         }

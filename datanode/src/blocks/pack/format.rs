@@ -106,8 +106,8 @@ pub(crate) fn record_bytes(length: u32) -> u32 {
 impl Scanned {
     /// Returns the parts of the scanned `pack` that belong to no record, each without the zeros around it.
     pub(crate) fn unclaimed(&self, pack: &[u8]) -> Vec<u8> {
-        let starts = [0].into_iter().chain(self.entries.iter().map(|it| it.end() as usize));
-        let ends = self.entries.iter().map(|it| it.offset as usize).chain([pack.len()]);
+        let starts = [0].into_iter().chain(self.entries.iter().map(|entry| entry.end() as usize));
+        let ends = self.entries.iter().map(|entry| entry.offset as usize).chain([pack.len()]);
         let mut unclaimed = Vec::new();
         for gap in starts.zip(ends).filter_map(|(start, end)| pack.get(start..end)) {
             let first = gap.iter().position(|byte| *byte != 0);
@@ -208,7 +208,8 @@ impl PackName {
 
     /// Finds the records in a pack by their headers. It does not verify their data.
     pub(crate) fn scan(&self, pack: &[u8]) -> Scanned {
-        let (mut scanned, mut offset) = (Scanned::default(), 0);
+        let mut scanned = Scanned::default();
+        let mut offset = 0;
         while let Some(rest) = pack.get(offset as usize..).filter(|rest| !rest.is_empty()) {
             if let Some((Header { key, length, .. }, batch)) = self.header(offset, rest) {
                 scanned.entries.push(Entry { key, offset, length });

@@ -67,7 +67,8 @@ impl<'a> Loader<'a> {
 
     /// Packs `records`, and adds them to the replicas. Returns false if the disk does not accept them.
     pub(crate) fn pack(&mut self, records: Vec<Record>) -> bool {
-        let blocks: Vec<_> = records.iter().map(|it| (it.header.key, it.header.length)).collect();
+        let blocks: Vec<_> =
+            records.iter().map(|record| (record.header.key, record.header.length)).collect();
         match self.packs.append(records) {
             Ok(slots) => {
                 for ((key, length), slot) in blocks.into_iter().zip(slots) {
@@ -113,7 +114,7 @@ impl<'a> Loader<'a> {
             self.add(*key, *length, PackSlot { pack, offset: *offset }, state);
         }
         let end = entries.last().map_or(0, Entry::end);
-        let deleted = entries.iter().map(|it| record_bytes(it.length)).sum::<u32>() - live;
+        let deleted = entries.iter().map(|entry| record_bytes(entry.length)).sum::<u32>() - live;
         packs.update(pack, |usage| *usage = PackUsage { end, live, deleted, ..*usage });
         Ok(())
     }
@@ -168,7 +169,8 @@ impl<'a> Loader<'a> {
             warn!(path = %path.display(), records = entries.len(), "a part of a pack cannot be read");
         }
         let is_accounted = is_whole && (unclaimed.is_empty() || self.save(name, &unclaimed));
-        let (mut intact, mut records) = (Vec::new(), Vec::new());
+        let mut intact = Vec::new();
+        let mut records = Vec::new();
         for Entry { offset, length, .. } in &entries {
             if marks.get(offset).is_some_and(|mark| *mark != Mark::Live) {
                 continue;
@@ -187,8 +189,8 @@ impl<'a> Loader<'a> {
         marks.extend(
             self.damaged
                 .iter()
-                .filter(|it| it.pack == pack)
-                .map(|it| (it.offset, Mark::Quarantined)),
+                .filter(|slot| slot.pack == pack)
+                .map(|slot| (slot.offset, Mark::Quarantined)),
         );
         let is_copied = self.pack(records);
         if is_copied {
@@ -233,7 +235,7 @@ impl<'a> Loader<'a> {
         let end = entries.last().map_or(0, Entry::end);
         let path = packs.path(name, PackFile::Records);
         // A failure wastes only the space after the records.
-        _ = volume.disk().open(&path, OpenMode::Write).and_then(|it| it.set_len(end.into()));
+        _ = volume.disk().open(&path, OpenMode::Write).and_then(|file| file.set_len(end.into()));
     }
 
     /// Adds the replicas to `scan`, which has those that are stored as files. Of several copies, only one remains.
@@ -246,7 +248,8 @@ impl<'a> Loader<'a> {
         found.sort_unstable_by_key(|(key, replica)| (*key, replica.packed));
         let mut served = Vec::with_capacity(found.len());
         for copies in found.chunk_by(|(one, _), (other, _)| one == other) {
-            let (key, files) = (copies[0].0, scan.replicas.get(&copies[0].0).copied());
+            let key = copies[0].0;
+            let files = scan.replicas.get(&copies[0].0).copied();
             let chosen = match (copies, files) {
                 ([(_, only)], None) => Some(*only),
                 _ => self.choose(copies, files).map_err(cause_of)?,
@@ -278,8 +281,10 @@ impl<'a> Loader<'a> {
     ) -> Result<Option<Replica>, StoreError> {
         let Self { volume, packs, .. } = *self;
         let key = copies[0].0;
-        let slots: Vec<_> = copies.iter().filter_map(|(_, it)| Some((it.packed?, *it))).collect();
-        let (mut states, mut hashes) = (Vec::new(), Vec::new());
+        let slots: Vec<_> =
+            copies.iter().filter_map(|(_, copy)| Some((copy.packed?, *copy))).collect();
+        let mut states = Vec::new();
+        let mut hashes = Vec::new();
         for (slot, replica) in &slots {
             let entry = Entry { key, offset: slot.offset, length: replica.length as u32 };
             let record = packs.intact_record(slot.pack, entry)?.filter(|_| replica.is_good());
@@ -352,7 +357,8 @@ fn register_packs(packs: &Packs, scan: &mut Scan) -> io::Result<Vec<(PackName, O
         remove_unfinished(volume, &packs.path(name, PackFile::Marks));
     }
     let mut table = packs.table.lock();
-    table.last_number = found.keys().chain(&marked).map(|it| it.number.get()).max().unwrap_or(0);
+    table.last_number =
+        found.keys().chain(&marked).map(|name| name.number.get()).max().unwrap_or(0);
     let mut found = Vec::from_iter(found);
     found.sort_by_key(|(name, bytes)| (name.number, bytes.is_none()));
     found.retain(|(name, _)| {

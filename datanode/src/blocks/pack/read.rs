@@ -67,7 +67,9 @@ impl Packs {
         entry: Entry,
     ) -> Result<Option<Record>, StoreError> {
         match self.read_record(pack, entry, Access::Fresh) {
-            Ok((record, _)) => Ok(Some(record).filter(|it| it.header.matches(&it.data))),
+            Ok((record, _)) => {
+                Ok(Some(record).filter(|record| record.header.matches(&record.data)))
+            }
             Err(StoreError::Damaged { .. }) => Ok(None),
             Err(StoreError::Disk { source, .. }) if is_damage(&source) => Ok(None),
             Err(failure) => Err(failure),
@@ -84,10 +86,12 @@ impl Packs {
         let path = self.path(&name, PackFile::Records);
         let count = HEADER_BYTES + length as usize;
         let file = self.handle(&name, access);
-        let read = file.and_then(|it| read_range(&*it, offset, count, access == Access::Direct));
+        let read =
+            file.and_then(|file| read_range(&*file, offset, count, access == Access::Direct));
         let mut data = read.map_err(|cause| StoreError::disk(&path, "reading a pack")(cause))?;
         let header = name.header(offset, &data).map(|(header, _)| header);
-        let Some(header) = header.filter(|it| (it.key, it.length) == (key, length)) else {
+        let Some(header) = header.filter(|header| (header.key, header.length) == (key, length))
+        else {
             let what = format!("its header in pack {name} at offset {offset} is damaged");
             return Err(StoreError::Damaged { key, what });
         };
@@ -110,7 +114,8 @@ impl Packs {
         drop(stale);
         let opened =
             self.volume.disk().open(&self.path(name, PackFile::Records), OpenMode::Read)?;
-        let (file, mut table) = (Arc::from(opened), table.lock());
+        let file = Arc::from(opened);
+        let mut table = table.lock();
         if table.packs.contains_key(&name.number) {
             table.handles.push_front((name.number, Arc::clone(&file)));
         }

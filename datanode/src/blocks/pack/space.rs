@@ -66,7 +66,7 @@ impl Packs {
         let mut noise = vec![0; bytes as usize];
         blake3::Hasher::new().finalize_xof().fill(&mut noise);
         if let Err(cause) =
-            create_replacing(&self.volume, &path).and_then(|it| it.write_all_at(&noise, 0))
+            create_replacing(&self.volume, &path).and_then(|spare| spare.write_all_at(&noise, 0))
         {
             debug!(path = %path.display(), %cause, "cannot set space aside for compaction");
             self.release_spare();
@@ -100,7 +100,8 @@ impl Packs {
         entries.retain(|entry| {
             marks.get(&entry.offset) != Some(&Mark::Deleted) && !unmarked.contains(&entry.offset)
         });
-        let is_complete = entries.iter().map(|it| record_bytes(it.length)).sum::<u32>() == live;
+        let is_complete =
+            entries.iter().map(|entry| record_bytes(entry.length)).sum::<u32>() == live;
         Ok(LiveRecords { entries, is_complete, has_index })
     }
 
@@ -123,7 +124,7 @@ impl Packs {
         };
         let freed = freed.map_err(failed("freeing space in a pack"))?;
         // A record that was deleted meanwhile makes another pass due.
-        let bytes = live.entries.iter().map(|it| record_bytes(it.length)).sum();
+        let bytes = live.entries.iter().map(|entry| record_bytes(entry.length)).sum();
         self.update(name.number, |usage| {
             usage.freed = freed;
             usage.punched_at = Some(if live.is_complete { bytes } else { usage.live });

@@ -46,7 +46,8 @@ impl Verification {
         }
         let nodes = replica.sidecar.read_all_nodes()?;
         let buffer = vec![0; STEP_BYTES.min(header.length as usize) + 2 * ALIGNMENT];
-        let (tree, start) = (BlockTree::new(header.file_offset), padding(&buffer, 0));
+        let tree = BlockTree::new(header.file_offset);
+        let start = padding(&buffer, 0);
         Ok(Self { replica, nodes, tree, buffer, start, is_direct: false })
     }
 
@@ -62,12 +63,14 @@ impl Verification {
     ///
     /// Fails in the same way as [`begin`](Self::begin).
     pub(crate) fn step(&mut self) -> Result<u64, StoreError> {
-        let (offset, left) = (self.tree.length(), self.replica.length - self.tree.length());
+        let offset = self.tree.length();
+        let left = self.replica.length - self.tree.length();
         let count = left.min(STEP_BYTES as u64);
         if count == 0 {
             return Ok(0);
         }
-        let (buffer, data) = (&mut self.buffer[self.start..], &self.replica.data);
+        let buffer = &mut self.buffer[self.start..];
+        let data = &self.replica.data;
         let read = if self.is_direct {
             data.read_direct_at(buffer, count as usize, offset)
         } else {
@@ -75,7 +78,8 @@ impl Verification {
         };
         read.map_err(StoreError::disk(&self.replica.data_path, "reading a block"))?;
         for group in buffer[..count as usize].chunks(GROUP_BYTES as usize) {
-            let (offset, index) = (self.tree.length(), self.tree.groups().len());
+            let offset = self.tree.length();
+            let index = self.tree.groups().len();
             let stored = &self.nodes[2 * index * VALUE_BYTES..][..VALUE_BYTES];
             if self.tree.push_group(group).0 != stored {
                 let what = format!("checksum mismatch at offset {offset}");

@@ -81,7 +81,7 @@ impl Replicas {
         let mut records: Vec<Record> = Vec::new();
         for entry in entries {
             let replica = self.map.lock().inventory.get(entry.key);
-            if let Some(replica) = replica.filter(|it| is_served(entry, it))
+            if let Some(replica) = replica.filter(|held| is_served(entry, held))
                 && let Some(record) = self.checked_record(entry.key, replica)?
             {
                 moved.push(entry);
@@ -92,7 +92,7 @@ impl Replicas {
         for (entry, slot) in moved.into_iter().zip(storage.packs.append(records)?) {
             let mut state = self.map.lock();
             // The replica may have been deleted, quarantined or replaced meanwhile.
-            if state.inventory.get(entry.key).is_some_and(|it| is_served(entry, &it)) {
+            if state.inventory.get(entry.key).is_some_and(|held| is_served(entry, &held)) {
                 state.inventory.set_slot(entry.key, slot);
                 old.push((entry.offset, entry.length));
             } else {
@@ -117,7 +117,7 @@ impl Replicas {
         let Some(slot) = replica.packed else { return Ok(None) };
         let entry = Entry { key, offset: slot.offset, length: replica.length as u32 };
         match self.disks.storage(replica.volume).packs.intact_record(slot.pack, entry) {
-            _ if !self.map.find(key).is_ok_and(|it| it.location() == replica.location()) => {
+            _ if !self.map.find(key).is_ok_and(|held| held.location() == replica.location()) => {
                 Ok(None)
             }
             Ok(Some(record)) => Ok(Some(record)),

@@ -54,7 +54,9 @@ impl Replicas {
     /// good replica has replaced it.
     pub(crate) fn report_bad(&self, key: ReplicaKey, what: &str) {
         let state = self.map.lock();
-        if let Some(Replica { length, .. }) = state.inventory.get(key).filter(|it| !it.is_good()) {
+        if let Some(Replica { length, .. }) =
+            state.inventory.get(key).filter(|held| !held.is_good())
+        {
             let event = match state.rechecked.get(&key) {
                 Some(Some(value)) => ReplicaEvent::Intact { length, value: *value },
                 Some(None) | None => ReplicaEvent::Bad { length, what: what.to_owned() },

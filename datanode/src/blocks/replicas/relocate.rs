@@ -42,7 +42,7 @@ impl Replicas {
         }
         if !records.is_empty() {
             let (target, _space) =
-                self.disks.choose_volume(packed.iter().map(|(_, it)| it.length).sum())?;
+                self.disks.choose_volume(packed.iter().map(|(_, old)| old.length).sum())?;
             let slots = self.disks.storage(target.index()).packs.append(records)?;
             for ((key, old), slot) in packed.into_iter().zip(slots) {
                 let new = Replica { volume: target.index(), packed: Some(slot), ..old };

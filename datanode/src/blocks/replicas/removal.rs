@@ -135,7 +135,8 @@ impl Replicas {
             state.fence(key);
             (file, Claim::held(&self.map, key))
         };
-        let (volume, path) = (&file.volume, file.path());
+        let volume = &file.volume;
+        let path = file.path();
         let name = ReplicaName::open(key, file.file_offset);
         let trash = volume.layout().file(Place::Trash, &name, FileKind::Data);
         let moved = match volume.disk().rename(&path, &trash) {

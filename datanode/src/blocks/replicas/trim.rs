@@ -42,7 +42,7 @@ impl Replicas {
     }
 
     fn has_tail(&self, key: ReplicaKey) -> io::Result<bool> {
-        let Some(replica) = self.map.find(key).ok().filter(|it| self.may_have_tail(it)) else {
+        let Some(replica) = self.map.find(key).ok().filter(|held| self.may_have_tail(held)) else {
             return Ok(false);
         };
         self.disks.storage(replica.volume).files.has_tail(key, replica.length)

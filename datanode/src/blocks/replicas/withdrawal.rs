@@ -65,7 +65,7 @@ impl Replicas {
         let is_waiting = || {
             let inventory = &self.map.lock().inventory;
             inventory.is_withdrawn(key)
-                && inventory.get(key).is_some_and(|it| it.volume == volume.index())
+                && inventory.get(key).is_some_and(|held| held.volume == volume.index())
         };
         let is_intact = is_waiting() && self.verify(key, None).is_ok();
         let mut denied = volume.denied();

@@ -220,7 +220,7 @@ impl DeferredSyncs {
                 None => continue,
             }
             // A replica that was deleted, quarantined or replaced in the meantime needs no sync.
-            let Some(replica) = self.map.find(key).ok().filter(|it| it.packed.is_none()) else {
+            let Some(replica) = self.map.find(key).ok().filter(|held| held.packed.is_none()) else {
                 continue;
             };
             match self.sync_files(key, replica) {

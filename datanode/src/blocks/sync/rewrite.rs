@@ -45,7 +45,8 @@ impl DeferredSyncs {
             return Ok(()); // Another thread has just rewritten the replica.
         }
         let volume = self.disks.volume(replica.volume);
-        let (needed, available) = (replica.length, volume.space().available);
+        let needed = replica.length;
+        let available = volume.space().available;
         let _room = volume.reserve(needed).ok_or(StoreError::NoSpace { needed, available })?;
         // This temporary name includes the length, so it cannot collide with a re-replication's `.copy` file.
         let name = ReplicaName::whole(key, replica.length);
@@ -79,8 +80,8 @@ impl DeferredSyncs {
         new: &Path,
         kind: FileKind,
     ) -> Result<(), StoreError> {
-        let (volume, name) =
-            (self.disks.volume(replica.volume), ReplicaName::whole(key, replica.length));
+        let volume = self.disks.volume(replica.volume);
+        let name = ReplicaName::whole(key, replica.length);
         let old = volume.layout().file(Place::Blocks, &name, kind);
         let is_held = || self.map.lock().inventory.get(key) == Some(replica);
         // Blocks quarantining until the rename is done.

@@ -27,7 +27,8 @@ impl Volume {
     }
 
     pub(super) fn log_reserve(&self) {
-        let (space, directory) = (self.seen_usage().space, self.layout.root().display());
+        let space = self.seen_usage().space;
+        let directory = self.layout.root().display();
         let reserve = self.reserve_on(space.total);
         if reserve > 0 && reserve >= space.available {
             tracing::warn!(%directory, reserve, "`reserve_bytes` leaves no space for blocks on this disk");

@@ -86,7 +86,8 @@ impl Assembly {
     /// Fails if the block is empty, or the disk is full or returns an error.
     pub(crate) fn publish(mut self, sync: bool) -> Result<Assembled, StoreError> {
         self.store_waiting()?;
-        let (key, length) = (self.partial.key(), self.tree.length());
+        let key = self.partial.key();
+        let length = self.tree.length();
         let digest = self.tree.digest().ok_or(StoreError::TooShort { key, length: 1 })?;
         let durable = self.partial.publish(&self.tree, &digest, sync)?;
         Ok(Assembled { length, digest, durable })

@@ -118,7 +118,8 @@ impl BlockStore {
         let generation = twin.key.generation;
         let file =
             OpenFile::new(Arc::clone(volume), link, offset, generation, data, 0, Some(Vec::new()));
-        let (file, purpose) = (Arc::new(file), Purpose::Write);
+        let file = Arc::new(file);
+        let purpose = Purpose::Write;
         let partial =
             self.partial(twin.key, file, purpose, reservation, twin.length, fenced, claim);
         self.map.lock().open.insert(twin.key, Arc::clone(partial.file()));
@@ -144,7 +145,8 @@ impl BlockStore {
             read.map_err(|cause| original.failed("reading a block", cause))
                 .map_err(|failure| self.replicas.judge(original, failure))?;
             for group in step.chunks(GROUP_BYTES as usize) {
-                let (at, index) = (tree.length(), tree.groups().len());
+                let at = tree.length();
+                let index = tree.groups().len();
                 if groups.get(index) != Some(&tree.push_group(group)) {
                     let key = ReplicaKey { generation: original.generation(), ..twin.original };
                     let what = format!("checksum mismatch at offset {at}");

@@ -82,7 +82,7 @@ impl BlockStore {
             to_recover(state.held(key), key.generation)
         };
         let newest_open = held.first().filter(|newest| newest.is_open);
-        let newest_open = newest_open.map(|it| ReplicaKey { generation: it.generation, ..key });
+        let newest_open = newest_open.map(|open| ReplicaKey { generation: open.generation, ..key });
         let mut newest = None;
         let mut floored = None;
         let mut shown = None;

@@ -61,7 +61,8 @@ fn proven_content(
     proven: u64,
     shown: Option<BlockStart>,
 ) -> Result<(u64, Vec<ChainingValue>), StoreError> {
-    if let Some(shown) = shown.filter(|it| (proven + 1..=copy.length()).contains(&it.length)) {
+    if let Some(shown) = shown.filter(|shown| (proven + 1..=copy.length()).contains(&shown.length))
+    {
         let groups = copy.groups(shown.length)?;
         if groups_match_hash(&groups, &shown.chaining_value) {
             return Ok((shown.length, groups));

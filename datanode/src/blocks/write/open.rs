@@ -146,7 +146,8 @@ impl OpenFile {
         let first = if is_new { 0 } else { (before / GROUP_BYTES) as usize };
         let is_needed = before > 0 && !is_off(Safeguard::HashesOfShortBlocks);
         let groups = view.groups.as_deref().filter(|groups| groups.len() > 1 || is_needed);
-        let Some(records) = groups.map(|it| hashes_file::encode(it, first, view.length)) else {
+        let Some(records) = groups.map(|groups| hashes_file::encode(groups, first, view.length))
+        else {
             return Ok(());
         };
         let file = current.unwrap_or_else(|| HashesFile::new(&self.volume, key));
@@ -390,7 +391,8 @@ impl OpenFile {
         if self.is_known() {
             return Ok(());
         }
-        let (path, length) = (self.path(), self.length());
+        let path = self.path();
+        let length = self.length();
         let learned = read_groups(&self.data, self.file_offset, length)
             .map_err(StoreError::disk(path, "reading a block"))
             .and_then(|groups| Ok((self.proven_length(&groups, length)?, groups)));

@@ -142,7 +142,8 @@ impl BlockStore {
             }
             Some((file, reservation?, groups))
         });
-        let (purpose, fenced) = (Purpose::Copy, CancellationToken::new());
+        let purpose = Purpose::Copy;
+        let fenced = CancellationToken::new();
         if let Some((file, reservation, groups)) = kept {
             return Ok((
                 self.partial(key, file, purpose, reservation, length, fenced, claim),
@@ -223,14 +224,16 @@ impl PartialReplica {
     /// Creates the file unless it exists. If its data directory fails, another one is chosen.
     pub(super) fn create_file(&mut self) -> Result<(), StoreError> {
         while self.content != Content::InFile {
-            let (key, file_offset) = (self.key, self.file.file_offset);
+            let key = self.key;
+            let file_offset = self.file.file_offset;
             if self.volume.has_failed() {
                 let needed = self.length_max.min(RESERVATION_STEP_BYTES);
                 (self.file, self.reservation) =
                     self.store.choose_file(key, self.purpose, file_offset, needed)?;
                 self.volume = Arc::clone(&self.file.volume);
             }
-            let (volume, path) = (Arc::clone(&self.volume), self.file.path());
+            let volume = Arc::clone(&self.volume);
+            let path = self.file.path();
             let created = ReplicaData::create(&volume, &path);
             match self.note(created.map_err(StoreError::disk(&path, "creating a block"))) {
                 Ok(data) => {

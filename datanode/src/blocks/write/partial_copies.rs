@@ -108,8 +108,11 @@ impl PartialCopies {
     /// Deletes all prefixes in one data directory.
     pub(crate) fn delete_all(&self, volume: VolumeIndex) {
         let parts = self.parts.lock();
-        let keys: Vec<_> =
-            parts.iter().filter(|it| it.file.volume.index() == volume).map(|it| it.key).collect();
+        let keys: Vec<_> = parts
+            .iter()
+            .filter(|kept| kept.file.volume.index() == volume)
+            .map(|kept| kept.key)
+            .collect();
         drop(parts);
         for key in keys {
             self.delete(key);

@@ -89,7 +89,8 @@ impl BlockStore {
                     let reservation = file.volume.reserve(left).or_else(|| file.volume.reserve(1));
                     let reservation = reservation.ok_or(full)?;
                     let TakeOver { fenced, claim, .. } = take;
-                    let (purpose, max) = (Purpose::Write, start.length_max);
+                    let purpose = Purpose::Write;
+                    let max = start.length_max;
                     let partial = self.partial(key, file, purpose, reservation, max, fenced, claim);
                     if start.length < max {
                         partial.record_hashes(0)?; // The new writer's hash has confirmed the prefix.
@@ -127,7 +128,8 @@ impl BlockStore {
         let tree = file.tree(from, start.length, &groups)?;
         file.volume.check_working()?;
         if !may_share_file(&self.map.lock().held_with_corrupt(key), source, start.length) {
-            let (data, path) = (file.data(), file.path());
+            let data = file.data();
+            let path = file.path();
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
             let copied = self.copy_to(&file.volume, key, start, bytes)?;
             copied.inherit_durability(&file);
@@ -136,7 +138,8 @@ impl BlockStore {
         let file = if file.is_doubtful() {
             // A sync of this file may have failed, so it must be copied. A client may rely on these bytes being
             // durable, so the copy must be synced. `copy_to` does that if the copy keeps the old name.
-            let (data, path) = (file.data(), file.path());
+            let data = file.data();
+            let path = file.path();
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
             self.copy_to(&file.volume, from, start, bytes)?
         } else {
@@ -167,7 +170,8 @@ impl BlockStore {
         if file_offset != start.file_offset || !groups_match_hash(&groups, &start.value) {
             return Err(StoreError::OtherBytes { key, length: start.length });
         }
-        let (data, path) = (&replica.data, &replica.data_path);
+        let data = &replica.data;
+        let path = &replica.data_path;
         let tree = tree_of(from, data, path, file_offset, start.length, &groups)?;
         let volume = Arc::clone(self.disks.volume(replica.volume));
         volume.check_working()?;
@@ -260,7 +264,8 @@ impl BlockStore {
         });
         let data = copied.inspect_err(|_| remove_unfinished(volume, &aside))?;
         reservation.used(start.length);
-        let (volume, offset) = (Arc::clone(volume), start.file_offset);
+        let volume = Arc::clone(volume);
+        let offset = start.file_offset;
         let file = Arc::new(OpenFile::new(
             volume,
             path,

@@ -190,7 +190,8 @@ fn read_record(bytes: &[u8]) -> Option<(u64, Record)> {
         return None;
     }
     let decoded = SidecarHeader::decode(sidecar.first_chunk::<SIDECAR_HEADER_BYTES>()?).ok()?;
-    let (sidecar, data) = (sidecar.to_vec(), data.to_vec());
+    let sidecar = sidecar.to_vec();
+    let data = data.to_vec();
     let record = Record { sequence: number(header, 16), header: decoded, sidecar, data };
     (decoded.length == length).then(|| (number(header, 8), record))
 }
