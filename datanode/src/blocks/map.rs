@@ -313,6 +313,11 @@ impl State {
         self.serves(key, replica) && !self.open.is_in_use(key.block)
     }
 
+    /// Returns whether the replica `key` is synced and in service.
+    pub(super) fn is_durable(&self, key: ReplicaKey) -> bool {
+        self.inventory.get(key).is_some_and(|held| held.state == ReplicaState::Final)
+    }
+
     /// Returns whether `volume` has no replica and no open block.
     pub(super) fn is_empty_in(&self, volume: &Volume) -> bool {
         self.inventory.count_in(volume.index()) == 0

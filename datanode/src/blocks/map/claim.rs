@@ -157,6 +157,18 @@ impl ReplicaMap {
         is_taken.then(|| (replica, Claim::held(self, key)))
     }
 
+    /// Claims and removes the open block `key`, if it exists beside a durable replica with the same generation stamp.
+    pub(in crate::blocks) fn take_superseded(
+        self: &Arc<Self>,
+        key: ReplicaKey,
+    ) -> Option<(Arc<OpenFile>, Claim)> {
+        let mut state = self.lock();
+        let file = state.open.get(key).filter(|_| state.is_durable(key)).cloned()?;
+        state.open.take(key, Claimed::Taken).ok()?;
+        state.open.remove(key);
+        Some((file, Claim::held(self, key)))
+    }
+
     /// Waits until all claims on `key`'s block with older generation stamps are released.
     ///
     /// # Errors

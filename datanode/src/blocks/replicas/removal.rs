@@ -9,7 +9,6 @@ use tracing::info;
 use super::Replicas;
 use crate::blocks::files::ReplicaFiles;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
-use crate::blocks::map::State;
 use crate::blocks::map::claim::Claim;
 use crate::blocks::write::partial::remove_unfinished;
 use crate::blocks::{StoreError, is_full};
@@ -182,29 +181,18 @@ impl Replicas {
     ///
     /// If there is such an open block, this call blocks while it verifies the whole replica.
     pub(crate) fn remove_superseded_open(&self, key: ReplicaKey) {
-        let is_durable = |state: &State| {
-            state.inventory.get(key).is_some_and(|held| held.state == ReplicaState::Final)
-        };
         {
             let state = self.map.lock();
             // Skip an unresponsive data directory, where I/O could block forever. The next start-up tries again.
             let is_here = state.open.get(key).is_some_and(|file| !file.volume.is_unresponsive());
-            if !is_here || !is_durable(&state) {
+            if !is_here || !state.is_durable(key) {
                 return;
             }
         }
         if self.verify(key, None).is_err() {
             return; // Keep the open block, which may be the better copy.
         }
-        let (file, _claim) = {
-            let mut state = self.map.lock();
-            if !is_durable(&state) || state.open.take(key, Claimed::Taken).is_err() {
-                return;
-            }
-            let claim = Claim::held(&self.map, key);
-            let Some(file) = state.open.remove(key) else { return };
-            (file, claim)
-        };
+        let Some((file, _claim)) = self.map.take_superseded(key) else { return };
         info!(path = %file.path().display(), "removed an abandoned block that also has a finalized replica");
         remove_unfinished(&file.volume, &file.path());
         file.remove_hashes();

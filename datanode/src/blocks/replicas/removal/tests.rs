@@ -169,3 +169,12 @@ fn concurrent_writes_and_deletions_leave_a_complete_replica_or_none() {
         Err(other) => panic!("{other}"),
     }
 }
+
+#[test]
+fn a_superseded_open_block_that_is_already_gone_is_not_claimed() {
+    let fixture = fixture();
+    let map = &fixture.store.map;
+    assert!(map.lock().is_durable(key(1)));
+    assert!(map.take_superseded(key(1)).is_none());
+    assert!(map.lock().open.claimed(key(1)).is_none());
+}
