@@ -201,6 +201,9 @@ impl Datanode {
             volumes: vec![status(self.replicas)],
             fingerprint: sum.to_bytes().to_vec().into(),
             replica_count: self.replicas,
+            can_measure: true,
+            can_derive: true,
+            can_split: true,
             ..DatanodeMessage::default()
         }
     }

@@ -345,6 +345,9 @@ impl Datanodes {
             volumes: vec![volume],
             fingerprint: disk.sum.to_bytes().to_vec().into(),
             replica_count: disk.count,
+            can_measure: true,
+            can_derive: true,
+            can_split: true,
             ..std::mem::take(&mut disk.pending)
         };
         (!disk.is_lost).then_some(message)

@@ -116,8 +116,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id);
         let node = node.filter(|node| node.stream == Stream::Open && node.session == session);
         let node = node.ok_or(NotRegistered(id))?;
-        let release = |load: &Load| (load.can_derive, load.can_split);
-        if !node.standing.is_live() || node.written_off || release(&node.load) != release(&load) {
+        if !node.standing.is_live() || node.written_off {
             self.summary.take();
         } else if let Some(summary) = self.summary.get_mut().filter(|_| node.is_taker()) {
             summary.yielding += usize::from(load.yields_to_clients);

@@ -92,7 +92,6 @@ impl Liveness {
 
 /// The usage and statistics from a datanode's latest heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent fields of a heartbeat")]
 pub struct Load {
     /// The total size of the node's working volumes, in bytes.
     pub capacity: u64,
@@ -123,12 +122,6 @@ pub struct Load {
     pub received_bytes: u64,
     /// The block bytes sent since the datanode started.
     pub sent_bytes: u64,
-    /// Whether the node can measure its open blocks, which deferred flushes require.
-    pub can_measure: bool,
-    /// Whether the node can encode, check and rebuild the members of stripes.
-    pub can_derive: bool,
-    /// Whether the node handles split stripes and manifests.
-    pub can_split: bool,
     /// Whether the node is still offering its parity blocks to this restored namenode.
     pub offers_parity: bool,
     /// Whether the node slows its background work, because clients are active.

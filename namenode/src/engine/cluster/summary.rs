@@ -1,6 +1,6 @@
 //! Totals over all datanodes, which the work on each block needs.
 //!
-//! The [`Summary`] is computed on first use, and discarded when a datanode's state, mode, location or release changes.
+//! The [`Summary`] is computed on first use, and discarded when a datanode's state, mode or location changes.
 //! So datanodes that return together cost one pass, and ordinary heartbeats cost none.
 
 use doldam_proto::id::NodeId;
@@ -67,17 +67,12 @@ pub struct Summary {
     pub as_expected: usize,
     /// The datanodes in maintenance.
     pub in_maintenance: Vec<NodeId>,
-    /// A live datanode whose release has no erasure coding.
-    pub cannot_derive: Option<NodeId>,
-    /// A live datanode whose release has no split stripes.
-    pub cannot_split: Option<NodeId>,
     absent: Vec<NodeId>,
 }
 
 impl Summary {
     fn of(cluster: &Cluster) -> Self {
         let with = |holds: fn(&Node) -> bool| cluster.nodes().filter(move |node| holds(node));
-        let live = || with(|it| it.standing.is_live());
         let id = |node: &Node| node.identity.id;
         Self {
             known: Domains::of(with(|it| !it.mode.is_draining())),
@@ -85,11 +80,9 @@ impl Summary {
             takers: Domains::of(cluster.takers()),
             yielding: cluster.takers().filter(|it| it.load.yields_to_clients).count(),
             in_service: with(|it| it.mode.is_in_service() && it.standing.is_present()).count(),
-            live: live().count(),
+            live: with(|node| node.standing.is_live()).count(),
             as_expected: with(|it| it.lost_at.is_none() && it.is_expected()).count(),
             in_maintenance: with(|it| it.mode.is_maintenance()).map(id).collect(),
-            cannot_derive: live().find(|it| !it.load.can_derive).map(id),
-            cannot_split: live().find(|it| !it.load.can_split).map(id),
             absent: cluster.with_forgotten().filter(|it| it.lost_at.is_some()).map(id).collect(),
         }
     }

@@ -161,11 +161,6 @@ pub fn has_several_racks(cluster: &Cluster) -> bool {
     cluster.summary().known.racks() > 1
 }
 
-/// Whether every live datanode supports split stripes and manifests.
-pub fn can_all_split(cluster: &Cluster) -> bool {
-    cluster.summary().live > 0 && cluster.summary().cannot_split.is_none()
-}
-
 /// Returns the datanodes that can hold replicas in the long run.
 pub fn in_service(cluster: &Cluster) -> impl Iterator<Item = &Node> {
     cluster.nodes().filter(|node| node.stays())
@@ -184,7 +179,7 @@ pub fn narrower_scheme(nodes: usize) -> Option<Scheme> {
 /// Returns why the cluster cannot convert files to `scheme` now, or `None` if it can.
 pub fn obstacle(cluster: &Cluster, scheme: Scheme, ignore_topology: bool) -> Option<String> {
     let width = scheme.width();
-    let Summary { known, takers, cannot_derive, .. } = cluster.summary();
+    let Summary { known, takers, .. } = cluster.summary();
     let capacity = |spread| Rule::new(cluster, scheme, spread).capacity(takers);
     let waiver = "or set the policy with --ignore-topology";
     Some(match [Spread::Nodes, Spread::Hosts, Spread::Racks].map(capacity) {
@@ -206,10 +201,7 @@ pub fn obstacle(cluster: &Cluster, scheme: Scheme, ignore_topology: bool) -> Opt
                 ""
             }
         ),
-        _ => {
-            let old = cluster.node((*cannot_derive)?)?;
-            format!("{} runs a release without erasure coding; upgrade it", old.to_address())
-        }
+        _ => return None,
     })
 }
 

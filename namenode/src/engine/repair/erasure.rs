@@ -28,11 +28,8 @@ pub(super) mod scan;
 use doldam_proto::id::NodeId;
 use doldam_proto::wire;
 
-use crate::engine::cluster::{Cluster, Node};
-use crate::engine::features::{Level, is_reached};
+use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::{Member, Stripe};
-use crate::engine::placement::stripe::can_all_split;
-use crate::engine::tables::{StoreError, Tables};
 
 /// The number of stripes that any cluster may convert at a time.
 pub(crate) const CONVERSIONS_MIN: usize = 16;
@@ -44,16 +41,6 @@ pub(crate) fn conversions_max(cluster: &Cluster) -> usize {
     (cluster.size() / NODES_PER_CONVERSION)
         .min(cluster.automation().conversions_max)
         .max(CONVERSIONS_MIN)
-}
-
-/// Returns whether all namenodes and live datanodes support split stripes and manifests.
-pub(crate) fn can_split(tables: &dyn Tables, cluster: &Cluster) -> Result<bool, StoreError> {
-    Ok(can_all_split(cluster) && is_reached(tables, Level::SplitStripes)?)
-}
-
-/// Returns whether the release of `node` can derive blocks from `stripe`.
-pub(crate) fn understands(node: &Node, stripe: &Stripe) -> bool {
-    if stripe.layout.has_manifest { node.load.can_split } else { node.load.can_derive }
 }
 
 /// Describes a member with its replicas on `nodes`.

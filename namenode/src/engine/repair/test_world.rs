@@ -198,15 +198,7 @@ impl World {
         let room = if self.measured_length.is_some() { capacity - used } else { capacity / 2 };
         let available = self.room.get(&id).copied().unwrap_or(room);
         let yields_to_clients = self.has_clients;
-        Load {
-            capacity,
-            used,
-            available,
-            can_derive: true,
-            can_split: true,
-            yields_to_clients,
-            ..Load::default()
-        }
+        Load { capacity, used, available, yields_to_clients, ..Load::default() }
     }
 
     /// Makes all nodes report their real usage, on disks with space for 100 blocks of `length` bytes.

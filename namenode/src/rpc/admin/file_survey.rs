@@ -18,7 +18,7 @@ use crate::engine::repair::erasure::dissolve::{
     KEPT_FREE, NO_SPACE, has_space, kept_free_if_marked, kept_free_to_recode,
 };
 use crate::engine::repair::erasure::homes::misplacement;
-use crate::engine::repair::erasure::{can_split, located_member};
+use crate::engine::repair::erasure::located_member;
 use crate::engine::tables::Tables;
 use crate::rpc::Context;
 
@@ -70,7 +70,7 @@ impl FileSurvey {
             (survey.summary.coded_bytes, survey.summary.saved_bytes) = view::coded_bytes_of(file);
             let cluster = context.cluster_state.cluster();
             let now_ms = context.seams.clock.wall_ms();
-            match survey.goal.due(&record, file, now_ms, can_split(tables, &cluster)?) {
+            match survey.goal.due(&record, file, now_ms) {
                 Ok((shape, policy)) => {
                     let obstacle = obstacle(&cluster, shape.scheme, policy.ignore_topology);
                     survey.due = Some(shape);

@@ -59,9 +59,9 @@ impl Context {
     pub(in crate::rpc) fn may_defer(&self, nodes: &[u32]) -> Result<bool, FsError> {
         let is_supported = self.driver.supports(Level::Deferral)?;
         let cluster = self.cluster_state.cluster();
-        let can_measure =
-            |id: &u32| cluster.node(NodeId(*id)).is_some_and(|node| node.load.can_measure);
-        Ok(is_supported && nodes.iter().all(can_measure))
+        let is_live =
+            |id: &u32| cluster.node(NodeId(*id)).is_some_and(|node| node.standing().is_live());
+        Ok(is_supported && nodes.iter().all(is_live))
     }
 
     pub(in crate::rpc) async fn deferred_block(

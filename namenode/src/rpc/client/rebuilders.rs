@@ -13,7 +13,7 @@ use doldam_proto::{FsError, wire};
 use super::locate::add_external_addresses;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::{self, Block, Member, Stripe};
-use crate::engine::repair::erasure::{live_sources, located_member, located_stripe, understands};
+use crate::engine::repair::erasure::{live_sources, located_member, located_stripe};
 use crate::rpc::Context;
 
 /// The most locations of a converted block: its own replica, if it has one, and its rebuilders.
@@ -25,8 +25,7 @@ fn candidates(cluster: &Cluster, stripe: &Stripe, first: usize, holders: &[NodeI
     let mut chosen = Vec::new();
     for node in members.flat_map(|member| &member.good).filter_map(|id| cluster.node(*id)) {
         let id = node.identity.id;
-        let is_fit =
-            node.standing().is_live() && understands(node, stripe) && !holders.contains(&id);
+        let is_fit = node.standing().is_live() && !holders.contains(&id);
         if is_fit && !chosen.contains(&id) {
             chosen.push(id);
         }

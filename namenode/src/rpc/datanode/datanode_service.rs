@@ -175,6 +175,7 @@ impl Context {
             let (expected, found) = (PROTOCOL_VERSION, request.protocol_version);
             return Err(FsError::WrongVersion { expected, found });
         }
+        heartbeat::check_release(&request.version)?;
         let cluster = self.driver.cluster_id();
         let their_cluster = parse_cluster(&request.cluster_id)?;
         let uuid = NodeUuid::from_slice(&request.node_uuid)

@@ -10,8 +10,8 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::limits::{
     BLOCK_BYTES_MAX, DATA_DIRECTORIES_MAX, GROUP_BYTES, RECOVERY_ORDERS_FROM, REPORT_BUCKETS,
 };
-use doldam_proto::wire;
 use doldam_proto::wire::replica_event::Kind;
+use doldam_proto::{FsError, wire};
 use tracing::warn;
 
 use crate::engine::cluster::Load;
@@ -22,6 +22,9 @@ use crate::engine::repair::{Event, OrderEnd};
 
 /// The maximum number of blocks that are looked up for one draining volume.
 const HELD_BLOCKS_MAX: usize = 5;
+
+/// The oldest release of a datanode that this namenode accepts.
+const RELEASE_MIN: [u32; 3] = [0, 1, 2];
 
 /// The validated contents of a heartbeat.
 #[derive(Debug)]
@@ -34,21 +37,34 @@ pub(in crate::rpc) struct Report {
     pub(in crate::rpc) recovered: Vec<RecoveryReport>,
 }
 
+/// Refuses the registration of a datanode that is too old. If only its heartbeats were refused, it would keep
+/// registering, and would never be declared dead.
+pub(in crate::rpc) fn check_release(version: &str) -> Result<(), FsError> {
+    let numbers: Result<Vec<u32>, _> = version.split('.').map(str::parse).collect();
+    if numbers.is_ok_and(|numbers| numbers[..] < RELEASE_MIN[..]) { Err(too_old()) } else { Ok(()) }
+}
+
+fn too_old() -> FsError {
+    let [major, minor, patch] = RELEASE_MIN;
+    let why = format!("its release is too old; upgrade it to {major}.{minor}.{patch} or later");
+    FsError::NotAllowed { path: "datanode".to_owned(), why }
+}
+
 /// Validates a heartbeat from `node`. `wall_ms` is the namenode's wall-clock time when the heartbeat arrived.
 pub(in crate::rpc) fn check(
     node: NodeId,
     message: wire::DatanodeMessage,
     wall_ms: u64,
-) -> Result<Report, BadMessage> {
+) -> Result<Report, FsError> {
+    if !(message.can_measure && message.can_derive && message.can_split) {
+        return Err(too_old());
+    }
     let load = Load {
         unverified: message.unverified,
         clock_ahead_ms: clock_ahead(message.wall_ms, wall_ms),
         sync_us: message.sync_us,
         received_bytes: message.received_bytes,
         sent_bytes: message.sent_bytes,
-        can_measure: message.can_measure,
-        can_derive: message.can_derive,
-        can_split: message.can_split,
         offers_parity: message.offers_parity,
         yields_to_clients: message.yields_to_clients,
         ..load(message.volumes, message.active_streams, message.replica_count)?

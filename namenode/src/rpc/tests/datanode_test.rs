@@ -53,6 +53,33 @@ async fn a_wrong_cluster_id_or_protocol_version_is_refused_with_expected_and_fou
 }
 
 #[tokio::test]
+async fn a_datanode_that_is_too_old_is_refused_and_told_to_upgrade() {
+    let server = Server::start().await;
+    let why = "its release is too old; upgrade it to 0.1.2 or later".to_owned();
+    let too_old = FsError::NotAllowed { path: "datanode".to_owned(), why };
+    let of_release =
+        |version: &str| wire::RegisterRequest { version: version.to_owned(), ..registration(1) };
+    assert_eq!(register(&server, of_release("0.1.1")).await.unwrap_err(), too_old);
+    assert_eq!(server.report().await.datanodes, []);
+
+    let omissions: [fn(&mut wire::DatanodeMessage); 3] = [
+        |message| message.can_measure = false,
+        |message| message.can_derive = false,
+        |message| message.can_split = false,
+    ];
+    for omit in omissions {
+        let registered = register(&server, of_release("0.1.2")).await.unwrap();
+        let mut node = FakeDatanode::open(&server, registered.node_id, registered.epoch).await;
+        let mut message = node.message();
+        omit(&mut message);
+        node.send(message).await;
+        assert_eq!(node.refusal().await, too_old);
+    }
+    FakeDatanode::join_as(&server, of_release("0.1.10")).await;
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_node_is_live_from_its_first_heartbeat_and_suspect_when_its_stream_ends() {
     let server = Server::start().await;
     register(&server, registration(2)).await.unwrap();
@@ -189,12 +216,7 @@ async fn an_invalid_message_closes_only_its_own_stream() {
     for break_it in bad {
         let registered = register(&server, registration(2)).await.unwrap();
         let mut node = FakeDatanode::open(&server, registered.node_id, registered.epoch).await;
-        let mut message = wire::DatanodeMessage {
-            node_id: registered.node_id,
-            epoch: registered.epoch,
-            fingerprint: vec![0; 32].into(),
-            ..wire::DatanodeMessage::default()
-        };
+        let mut message = node.message();
         break_it(&mut message);
         node.send(message).await;
         assert!(matches!(node.refusal().await, FsError::InvalidArgument { .. }));

@@ -130,6 +130,9 @@ impl FakeDatanode {
             }],
             fingerprint: sum.to_bytes().to_vec().into(),
             replica_count: self.replicas.len() as u64,
+            can_measure: true,
+            can_derive: true,
+            can_split: true,
             ..wire::DatanodeMessage::default()
         }
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::erasure::{CODED_BLOCK_BYTES_MAX, Scheme};
+use doldam_proto::erasure::Scheme;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::{
     EndUnset, ErasurePolicy, FileRecord, InodeRecord, SetErasurePolicy, SetPolicyCommand,
@@ -76,14 +76,12 @@ impl Goal {
         self != Self::Keep && self.coding().is_none()
     }
 
-    /// Returns how and under which policy a file is due to be converted at `now_ms`. `can_split` says whether all
-    /// servers support split stripes.
+    /// Returns how and under which policy a file is due to be converted at `now_ms`.
     pub(crate) fn due(
         self,
         record: &InodeRecord,
         file: &FileRecord,
         now_ms: u64,
-        can_split: bool,
     ) -> Result<(Shape, ErasurePolicy), Exemption> {
         let Some((scheme, policy)) = self.coding() else {
             return Err(match self {
@@ -94,15 +92,13 @@ impl Goal {
         };
         let (blocks, block_bytes) = (scheme.parity_blocks(), file.block_bytes);
         let left_ms = record.modified_ms.saturating_add(policy.after_ms).saturating_sub(now_ms);
-        let shape = Shape::new(scheme, file, can_split);
-        if block_bytes > CODED_BLOCK_BYTES_MAX && !can_split {
-            Err(Exemption::BlockSize)
-        } else if file.replication < 2 {
+        let shape = Shape::new(scheme, file);
+        if file.replication < 2 {
             Err(Exemption::OneReplica)
         } else if file.pending.is_some() {
             Err(Exemption::Open)
         } else if file.length < blocks as u64 * block_bytes && !shape.splits() {
-            Err(Exemption::TooSmall { blocks, block_bytes, can_split })
+            Err(Exemption::TooSmall { blocks, block_bytes })
         } else if policy.after_ms > 0 && left_ms > 0 {
             Err(Exemption::TooNew(Duration::from_secs(left_ms.div_ceil(1000))))
         } else {
@@ -117,10 +113,9 @@ pub(crate) enum Exemption {
     NoPolicy,
     DirectoryPolicy,
     OwnPolicy,
-    BlockSize,
     OneReplica,
     Open,
-    TooSmall { blocks: usize, block_bytes: u64, can_split: bool },
+    TooSmall { blocks: usize, block_bytes: u64 },
     TooNew(Duration),
 }
 
@@ -133,21 +128,15 @@ impl fmt::Display for Exemption {
                 formatter,
                 "`setrep` or `ec set replicated` exempted the file; `doldam ec unset FILE` ends that"
             ),
-            Self::BlockSize => write!(
-                formatter,
-                "blocks above {} are converted once all servers are upgraded",
-                ByteSize(CODED_BLOCK_BYTES_MAX)
-            ),
             Self::OneReplica => {
                 write!(formatter, "the replication factor is 1, so parity would save no space")
             }
             Self::Open => write!(formatter, "the file is open for writing"),
-            Self::TooSmall { blocks, block_bytes, can_split } => write!(
+            Self::TooSmall { blocks, block_bytes } => write!(
                 formatter,
-                "a stripe needs {blocks} full blocks of {}, or a file of {}{}",
+                "a stripe needs {blocks} full blocks of {}, or a file of {}",
                 ByteSize(block_bytes),
-                ByteSize(split_bytes_min(block_bytes)),
-                if can_split { "" } else { " once all servers are upgraded" }
+                ByteSize(split_bytes_min(block_bytes))
             ),
             Self::TooNew(left) => {
                 write!(formatter, "modified too recently; due in {}", HumanDuration(left))

@@ -25,22 +25,20 @@ pub(crate) fn split_bytes_min(block_bytes: u64) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) scheme: Scheme,
-    /// Whether all servers support split stripes and manifests.
-    can_split: bool,
     length: u64,
     block_bytes: u64,
     replication: u64,
 }
 
 impl Shape {
-    pub(crate) fn new(scheme: Scheme, file: &FileRecord, can_split: bool) -> Self {
+    pub(crate) fn new(scheme: Scheme, file: &FileRecord) -> Self {
         let FileRecord { length, block_bytes, replication, .. } = *file;
-        Self { scheme, can_split, length, block_bytes, replication: replication.into() }
+        Self { scheme, length, block_bytes, replication: replication.into() }
     }
 
     /// Whether the file's stripes all have the scheme's full width.
     pub(crate) fn splits(&self) -> bool {
-        self.can_split && self.length >= split_bytes_min(self.block_bytes)
+        self.length >= split_bytes_min(self.block_bytes)
     }
 
     /// Returns the next stripe for `run`, the range of consecutive replicated blocks. Returns `None` if they stay
@@ -48,8 +46,7 @@ impl Shape {
     pub(crate) fn next_stripe(&self, run: Range<u64>) -> Option<Layout> {
         let (scheme, width) = (self.scheme, self.scheme.data_blocks());
         let full = ((run.end - run.start) / self.block_bytes) as usize;
-        let of_blocks =
-            |count| Layout::of_blocks(run.start, count, self.block_bytes, self.can_split);
+        let of_blocks = |count| Layout::of_blocks(run.start, count, self.block_bytes, true);
         if !self.splits() {
             return Some(of_blocks(scheme.next_stripe(full))).filter(|it| it.fits(scheme));
         }
@@ -85,9 +82,9 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn stripes(scheme: Scheme, length: u64, block_bytes: u64, can_split: bool) -> Vec<Layout> {
+    fn stripes(scheme: Scheme, length: u64, block_bytes: u64) -> Vec<Layout> {
         let file = FileRecord { length, block_bytes, replication: 3, ..FileRecord::default() };
-        let (shape, mut at) = (Shape::new(scheme, &file, can_split), 0);
+        let (shape, mut at) = (Shape::new(scheme, &file), 0);
         std::iter::from_fn(|| shape.next_stripe(at..length).inspect(|it| at += it.length)).collect()
     }
 
@@ -100,7 +97,7 @@ mod tests {
                 continue;
             }
             for scheme in [Scheme::Rs63, Scheme::Rs42] {
-                let stripes = stripes(scheme, length, 1 << shift, true);
+                let stripes = stripes(scheme, length, 1 << shift);
                 let coded: u64 = stripes.iter().map(|it| it.length).sum();
                 let parity: u64 = stripes.iter().map(Layout::parity_length).sum();
                 let space = coded + parity * scheme.parity_blocks() as u64 + 3 * (length - coded);
@@ -112,15 +109,14 @@ mod tests {
     }
 
     #[test]
-    fn small_files_and_clusters_with_older_servers_get_only_stripes_of_full_blocks() {
-        let widths = |length, block_bytes, can_split| -> Vec<(usize, bool)> {
-            let stripes = stripes(Scheme::Rs63, length, block_bytes, can_split);
+    fn small_files_get_only_stripes_of_full_blocks() {
+        let widths = |length, block_bytes| -> Vec<(usize, bool)> {
+            let stripes = stripes(Scheme::Rs63, length, block_bytes);
             stripes.iter().map(|it| (it.data_blocks(), it.is_split)).collect()
         };
-        assert_eq!(widths(8 * MIB + 5, MIB, true), [(6, false), (6, true)]);
-        assert_eq!(widths(8 * MIB + 5, MIB, false), [(4, false), (4, false)]);
-        assert_eq!(widths(6 * MIB + 5, MIB, true), [(6, false)]);
-        assert_eq!(widths(15 * MIB, 128 * MIB, true), []);
-        assert_eq!(widths(MIB / 2, MIB / 16, true), [(4, false), (4, false)]);
+        assert_eq!(widths(8 * MIB + 5, MIB), [(6, false), (6, true)]);
+        assert_eq!(widths(6 * MIB + 5, MIB), [(6, false)]);
+        assert_eq!(widths(15 * MIB, 128 * MIB), []);
+        assert_eq!(widths(MIB / 2, MIB / 16), [(4, false), (4, false)]);
     }
 }

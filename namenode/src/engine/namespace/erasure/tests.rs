@@ -175,8 +175,7 @@ impl World {
         let id = self.stat(text).inode;
         let record = inodes::require(&self.tables, id).unwrap();
         let goal = Goal::of(&self.tables, id, &record).unwrap();
-        goal.due(&record, record.file.as_ref().unwrap(), now_ms, false)
-            .map(|(shape, _)| shape.scheme)
+        goal.due(&record, record.file.as_ref().unwrap(), now_ms).map(|(shape, _)| shape.scheme)
     }
 }
 

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::engine::cluster::{LivenessLimits, Load, NodeIdentity};
 
-/// Returns live datanodes 0, 1, ... at these racks and hosts. Those in `old` cannot derive.
-fn cluster(locations: &[(u8, u8)], old: &[u32]) -> Cluster {
+/// Returns live datanodes 0, 1, ... at these racks and hosts.
+fn cluster(locations: &[(u8, u8)]) -> Cluster {
     let limits = LivenessLimits { suspect_after: Duration::MAX, dead_after: Duration::MAX };
     let mut cluster = Cluster::new(limits, [], Duration::ZERO);
     for (number, (rack, host)) in (0..).zip(locations) {
@@ -18,8 +18,7 @@ fn cluster(locations: &[(u8, u8)], old: &[u32]) -> Cluster {
         let (address, rack) = (format!("h{rack}-{host}:{number}"), format!("/r{rack}"));
         cluster.register(Duration::ZERO, NodeIdentity::new(id, uuid, address, rack), String::new());
         let session = cluster.open_stream(id).unwrap();
-        let load = Load { can_derive: !old.contains(&number), ..Load::default() };
-        cluster.heartbeat(Duration::ZERO, id, session, load).unwrap();
+        cluster.heartbeat(Duration::ZERO, id, session, Load::default()).unwrap();
     }
     cluster
 }
@@ -49,7 +48,7 @@ proptest! {
         replicas in vec(btree_set((0..9_u32).prop_map(NodeId), 0..4), 4..7),
     ) {
         let replicas: Vec<Vec<NodeId>> = replicas.into_iter().map(Vec::from_iter).collect();
-        let cluster = cluster(&locations, &[]);
+        let cluster = cluster(&locations);
         for spread in [Spread::Nodes, Spread::Hosts, Spread::Racks] {
             let homes = Rule::new(&cluster, Scheme::Rs42, spread).arrange(&replicas);
             let chosen: Vec<NodeId> = homes.nodes.iter().flatten().copied().collect();
@@ -67,19 +66,18 @@ proptest! {
 
 #[test]
 fn an_impossible_placement_reports_the_missing_datanodes_hosts_or_racks() {
-    let why = |locations: &[(u8, u8)], old: &[u32], ignore_topology| {
-        obstacle(&cluster(locations, old), Scheme::Rs22, ignore_topology).unwrap_or_default()
+    let why = |locations: &[(u8, u8)], ignore_topology| {
+        obstacle(&cluster(locations), Scheme::Rs22, ignore_topology).unwrap_or_default()
     };
     let one_rack = [(0, 0), (0, 1), (0, 2), (0, 3)];
     let two_racks = [(0, 0), (0, 1), (1, 0), (1, 1)];
-    assert_eq!((why(&one_rack, &[], false), why(&two_racks, &[], false)), Default::default());
-    assert!(why(&one_rack[..3], &[], true).contains("needs 4 live datanodes"));
-    assert!(why(&one_rack, &[2], true).contains("h0-2:2"));
+    assert_eq!((why(&one_rack, false), why(&two_racks, false)), Default::default());
+    assert!(why(&one_rack[..3], true).contains("needs 4 live datanodes"));
     for (locations, lack) in [
         ([(0, 0), (0, 1), (0, 2), (0, 2)], "on 4 hosts, but they are on 3"),
         ([(0, 0), (0, 1), (0, 2), (1, 0)], "the 2 racks can then hold only 3"),
     ] {
-        assert!(why(&locations, &[], false).contains(lack), "{lack}");
-        assert_eq!(why(&locations, &[], true), "");
+        assert!(why(&locations, false).contains(lack), "{lack}");
+        assert_eq!(why(&locations, true), "");
     }
 }

@@ -24,7 +24,7 @@ use super::assess::{is_whole, replicas};
 use super::dissolve::{Attempt, kept_free_if_marked};
 use super::homes::{homes_to_seal, may_be_home};
 use super::scan::Finding;
-use super::{CONVERSIONS_MIN, can_split, conversions_max, located_stripe, understands};
+use super::{CONVERSIONS_MIN, conversions_max, located_stripe};
 use crate::engine::cluster::{Cluster, Session, Uptime};
 use crate::engine::namespace::view::{self, Stripe};
 use crate::engine::placement::SeededRng;
@@ -195,14 +195,13 @@ impl RepairPlanner {
         if self.conversions.after == InodeId::default() {
             self.conversions.lacks_space.end_pass();
         }
-        let can_split = can_split(around.tables, around.cluster)?;
-        if can_split && counters.sealed_stripes > 0 && !stripes::is_upgraded(around.tables)? {
+        if counters.sealed_stripes > 0 && !stripes::is_upgraded(around.tables)? {
             if !std::mem::replace(&mut self.conversions.is_upgrading, true) {
                 self.propose_step(None, Step::Upgrade(UpgradeStripes {}));
             }
             return Ok(());
         }
-        self.scan_files(now, &counters, can_split, around, rng)
+        self.scan_files(now, &counters, around, rng)
     }
 
     /// Ends the jobs that are overdue or whose datanode is gone, and forgets the stripes that were deleted.
@@ -528,9 +527,7 @@ pub(super) fn is_sure(cluster: &Cluster, node: NodeId) -> bool {
 
 /// Returns the position and home of each member, if all have a confirmed one on a datanode that can be checked.
 fn sure_homes(stripe: &Stripe, cluster: &Cluster) -> Option<Vec<(usize, NodeId)>> {
-    let is_fit =
-        |id| may_be_home(cluster, id) && cluster.node(id).is_some_and(|it| understands(it, stripe));
-    let homes =
-        homes_to_seal(cluster, stripe, &replicas(stripe, |it| is_sure(cluster, it) && is_fit(it)));
+    let is_fit = |node| is_sure(cluster, node) && may_be_home(cluster, node);
+    let homes = homes_to_seal(cluster, stripe, &replicas(stripe, is_fit));
     homes.nodes.into_iter().enumerate().map(|(position, home)| Some((position, home?))).collect()
 }

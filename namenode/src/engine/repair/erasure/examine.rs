@@ -33,7 +33,6 @@ pub(super) struct Round<'a> {
     pub(super) now: Uptime,
     /// The number of stripes that are not sealed yet.
     pub(super) encoding: usize,
-    pub(super) can_split: bool,
     pub(super) around: &'a PlannerContext<'a>,
 }
 
@@ -159,14 +158,13 @@ impl RepairPlanner {
         };
         let goal = Goal::of(tables, id, record)?;
         let is_strict = goal.coding().is_some_and(|(_, policy)| !policy.ignore_topology);
-        let due = goal.due(record, file, self.conversions.wall_ms, round.can_split);
+        let due = goal.due(record, file, self.conversions.wall_ms);
         let exemption = due.err();
         let due = due
             .ok()
             .map(|(shape, _)| shape)
             .filter(|it| obstacle(cluster, it.scheme, !is_strict).is_none());
         let again_ms = goal.coding().and_then(|(_, policy)| match exemption {
-            _ if !round.can_split => Some(0),
             Some(Exemption::TooNew(_)) => Some(record.modified_ms.saturating_add(policy.after_ms)),
             Some(_) => None,
             None => due.is_none().then_some(0),
@@ -241,7 +239,7 @@ impl RepairPlanner {
         id: InodeId,
         record: &StripeRecord,
     ) -> Fate {
-        if round.can_split && plan.changes_rules_of(record) {
+        if plan.changes_rules_of(record) {
             if self.conversions.proposed.len() >= 4 * conversions_max(round.around.cluster) {
                 return Fate::Awaited;
             }
@@ -302,7 +300,7 @@ impl RepairPlanner {
             encoder: encoder.0,
             has_manifest: layout.has_manifest,
             is_split: layout.is_split,
-            is_strict: is_strict && layout.has_manifest,
+            is_strict,
         };
         self.propose_step(None, Step::Begin(begin));
         true

@@ -8,7 +8,7 @@ use doldam_proto::wire::{DeriveOrder, StripeState, derive_order, order};
 
 use super::assess::replicas;
 use super::homes::{Placement, homes_to_seal, may_be_home, misplacement, promised};
-use super::{live_sources, located_stripe, understands};
+use super::{live_sources, located_stripe};
 use crate::engine::cluster::{Cluster, Mode, Uptime};
 use crate::engine::namespace::view::{self, Block, Stripe};
 use crate::engine::placement::Candidate;
@@ -37,15 +37,6 @@ impl Rating<'_> {
         let in_rack = self.others.iter().filter(|it| crowding.host > 0 && it.1.rack == spot.1.rack);
         (crowding, in_rack.count())
     }
-}
-
-/// Whether the release of `node` cannot rebuild `block` if it is lost, or store it if it is a piece.
-fn is_too_old(node: NodeId, block: &Block, stripe: &Stripe, cluster: &Cluster) -> bool {
-    if cluster.node(node).is_some_and(|node| understands(node, stripe)) {
-        return false;
-    }
-    let is_lost = !block.good.iter().any(|node| cluster.standing(*node).is_live());
-    is_lost || (stripe.layout.is_split && stripe.position(block.id) < Some(stripe.data_blocks()))
 }
 
 impl RepairPlanner {
@@ -99,16 +90,15 @@ impl RepairPlanner {
     /// Returns a test of whether the balancer may move `block` to a datanode without making its stripe more crowded.
     pub(in crate::engine::repair) fn home_test<'a>(
         &self,
-        block: &'a Block,
+        block: &Block,
         cluster: &'a Cluster,
     ) -> impl Fn(NodeId) -> bool + use<'a> {
         let stripe = block.stripe.as_ref().filter(|it| it.pieces_of(block.id).is_none());
-        let rated = stripe.map(|stripe| (stripe, self.rating(block, stripe, cluster)));
+        let rated = stripe.map(|stripe| self.rating(block, stripe, cluster));
         move |node| {
-            rated.as_ref().is_none_or(|(stripe, rating)| {
-                rating.rank(rating.gauge.spot(node)).0.is_within(rating.now)
-                    && !is_too_old(node, block, stripe, cluster)
-            })
+            rated
+                .as_ref()
+                .is_none_or(|rating| rating.rank(rating.gauge.spot(node)).0.is_within(rating.now))
         }
     }
 
@@ -128,7 +118,6 @@ impl RepairPlanner {
         let reason = assessment.reason();
         let needs_home = assessment.stripe.as_ref().is_some_and(|stripe| stripe.needs_home);
         let is_bound = block.wanted == 1 || (needs_home && reason == CopyReason::Spread);
-        candidates.retain(|it| !is_too_old(it.node, block, stripe, cluster));
         if !is_bound || stripe.pieces_of(block.id).is_some() {
             return vec![candidates];
         }

@@ -224,11 +224,10 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         counters: &CountersRecord,
-        can_split: bool,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) -> Result<(), StoreError> {
-        let round = Round { now, encoding: counters.encoding_stripes as usize, can_split, around };
+        let round = Round { now, encoding: counters.encoding_stripes as usize, around };
         let mut left = ROUND_ITEMS;
         while now >= self.file_scan.next_pass_at && self.file_scan.updates.len() < UPDATES_MAX.get()
         {

@@ -6,8 +6,7 @@
 //!
 //! 1. Each keeper verifies its replica against the block's hash, on a command issued after the wait began.
 //! 2. Each keeper then sends a block report that confirms everything listed for it. This shows that no replica was lost
-//!    while the others were verified. It also covers datanodes of version 0.1.0, which report success for a replica
-//!    that they have just quarantined.
+//!    while the others were verified.
 //!
 //! A keeper whose replica is corrupt or missing is removed instead, and the block is assessed again.
 //!
