@@ -247,7 +247,7 @@ fn a_file_waits_in_the_backlog_for_enough_datanodes_after_an_upgrade() {
 }
 
 #[test]
-fn a_group_below_level_12_converts_without_a_backlog() {
+fn an_upgraded_store_converts_before_its_backlog_has_begun() {
     let mut world = World::new(&["/a"; 4]);
     world.level = 0;
     let block = world.cold_file("/f");

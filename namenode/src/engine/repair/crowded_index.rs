@@ -12,7 +12,6 @@ use doldam_proto::wire::{FailureDomains, IndexCrowdedCommand};
 use doldam_runtime::limit::Limit;
 
 use crate::engine::cluster::Cluster;
-use crate::engine::features::{Level, is_reached};
 use crate::engine::namespace::{crowding, view};
 use crate::engine::records::{crowded, meta};
 use crate::engine::tables::{StoreError, Tables};
@@ -80,7 +79,7 @@ impl Indexer {
         tables: &dyn Tables,
         cluster: &Cluster,
     ) -> Result<Option<Change>, StoreError> {
-        if self.is_waiting || !is_reached(tables, Level::Applications)? {
+        if self.is_waiting {
             return Ok(None);
         }
         let domains = domains_of(cluster);

@@ -9,7 +9,6 @@ use doldam_proto::id::NodeId;
 
 use crate::engine::cluster::reboot::REPLICA_BYTES_MIN;
 use crate::engine::cluster::{Cluster, Uptime};
-use crate::engine::features::{Level, is_reached};
 use crate::engine::records::meta;
 use crate::engine::repair::copy::throttle::RateLimiter;
 use crate::engine::tables::{StoreError, Tables};
@@ -22,11 +21,9 @@ const PAUSE_MAX: Duration = Duration::from_hours(1);
 /// A datanode's rate limit is divided by this number while it serves clients.
 const CLIENT_DIVISOR: u64 = 4;
 
-/// Returns whether automatic balancing is on. In a group, it is off until all members can store the switch.
+/// Returns whether automatic balancing is on.
 pub(crate) fn is_on(cluster: &Cluster, tables: &dyn Tables) -> Result<bool, StoreError> {
-    Ok(cluster.automation().balance_threshold_ppm > 0
-        && !meta::counters(tables)?.auto_balance_off
-        && is_reached(tables, Level::Applications)?)
+    Ok(cluster.automation().balance_threshold_ppm > 0 && !meta::counters(tables)?.auto_balance_off)
 }
 
 /// When the imbalance is checked next.
