@@ -22,26 +22,22 @@
 
 pub mod assess;
 pub mod balance;
-mod consider;
 pub mod copy;
 pub(crate) mod crowded_index;
 mod disputes;
 pub mod erasure;
-mod events;
 pub mod explain;
 pub mod overflow;
-mod plan;
 pub mod policy;
-mod proposal_results;
 pub mod replica_probe;
 pub mod replica_set;
+mod replication;
+pub mod retirement;
 pub mod scan;
 pub mod survey;
 pub mod tally;
-mod target;
 pub mod under_replicated;
 mod upcoming;
-mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -8,7 +8,8 @@ use doldam_proto::id::NodeId;
 
 use super::copy::task::CopyReason;
 use super::erasure::assess::{StripeAssessment, margin};
-use super::policy::{decommission, maintenance, rack_repair};
+use super::policy::rack_repair;
+use super::retirement::{decommission, maintenance};
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Cluster, Liveness, Mode};
 use crate::engine::namespace::view::Block;

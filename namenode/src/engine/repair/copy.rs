@@ -1,7 +1,6 @@
-//! Re-replication tasks: their limits, throttling, progress and cancellation.
+//! Re-replication tasks: their limits, throttling and progress.
 
 pub mod budget;
-pub(crate) mod cancel;
 pub mod progress;
 pub mod task;
 pub mod throttle;

@@ -8,8 +8,8 @@ use doldam_proto::wire::RemoveReplicaCommand;
 use doldam_proto::wire::command::Change;
 
 use super::explain::{Explanation, WaitReason};
-use super::plan::PARKED_FOR;
 use super::replica_set::deletions::DELETIONS_PENDING_MAX;
+use super::replication::plan::PARKED_FOR;
 use super::test_world::{LENGTH, LIMITS, LIVENESS, World, copies, drops, proposals};
 use super::{Event, OrderEnd};
 use crate::engine::cluster::Mode;

@@ -4,4 +4,6 @@ pub mod deletions;
 pub mod over_replicated;
 pub mod pending_additions;
 pub mod pending_removals;
+mod reports;
 pub mod verifications;
+mod verify;

@@ -11,9 +11,9 @@ use doldam_proto::wire::{AddReplicaCommand, MarkBadReplicaCommand, RemoveReplica
 use super::assess::Health;
 use super::copy::budget::Resource;
 use super::explain::WaitReason;
-use super::plan::PARKED_FOR;
 use super::replica_set::deletions::DELETIONS_PENDING_MAX;
 use super::replica_set::pending_removals::PARTINGS_MAX;
+use super::replication::plan::PARKED_FOR;
 use super::test_world::{
     LENGTH, LIMITS, LIVENESS, VALUE, World, copies, drops, proposals, replica,
 };

@@ -9,7 +9,7 @@ use doldam_proto::id::NodeId;
 
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::repair::assess::Assessment;
-use crate::engine::repair::policy::decommission;
+use crate::engine::repair::retirement::decommission;
 
 /// A replica to remove from its block's locations, and the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

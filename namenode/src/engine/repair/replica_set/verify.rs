@@ -3,15 +3,15 @@
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::{VerifyOrder, order};
 
-use super::replica_set::verifications::{Priority, Running};
-use super::{Action, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT};
 use crate::engine::cluster::{Node, Uptime};
 use crate::engine::namespace::view::{self, ReplicaVerdict};
+use crate::engine::repair::replica_set::verifications::{Priority, Running};
+use crate::engine::repair::{Action, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT};
 use crate::engine::tables::StoreError;
 
 impl RepairPlanner {
     /// Issues as many of the queued verifications as their nodes may get.
-    pub(super) fn issue_verifications(
+    pub(in crate::engine::repair) fn issue_verifications(
         &mut self,
         now: Uptime,
         around: &PlannerContext<'_>,
@@ -41,14 +41,14 @@ impl RepairPlanner {
     }
 
     /// Requests the verifications that the pending removal of a replica of `block` still needs.
-    pub(super) fn verify_keepers(&mut self, now: Uptime, block: BlockId) {
+    pub(in crate::engine::repair) fn verify_keepers(&mut self, now: Uptime, block: BlockId) {
         for keeper in self.pending_removals.unverified(block) {
             self.verifications.request(now, *keeper, block, Priority::Normal);
         }
     }
 
     /// Handles a successful verification. A listed replica may then justify a removal, and another one is added.
-    pub(super) fn verified(
+    pub(in crate::engine::repair) fn verified(
         &mut self,
         now: Uptime,
         node: NodeId,

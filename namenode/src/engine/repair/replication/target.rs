@@ -6,10 +6,6 @@
 
 use doldam_proto::id::NodeId;
 
-use super::assess::Assessment;
-use super::copy::task::CopyReason;
-use super::policy::rack_repair;
-use super::{PlannerContext, RepairPlanner};
 use crate::engine::cluster::Node;
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::namespace::view::Block;
@@ -17,9 +13,13 @@ use crate::engine::placement::stripe::stays;
 use crate::engine::placement::{
     Candidate, PlacementPolicy, PlacementRequest, RackAware, SeededRng, explain, sample,
 };
+use crate::engine::repair::assess::Assessment;
+use crate::engine::repair::copy::task::CopyReason;
+use crate::engine::repair::policy::rack_repair;
+use crate::engine::repair::{PlannerContext, RepairPlanner};
 
 /// The result of choosing a target for a copy.
-pub(super) enum Target {
+pub(in crate::engine::repair) enum Target {
     Free(NodeId),
     /// This node is suitable, but it and the other suitable nodes are at their limit for incoming copies.
     Busy(NodeId),
@@ -40,7 +40,7 @@ struct Search<'a> {
 
 impl RepairPlanner {
     /// Returns the target for one more copy of `block`, or `None` if no datanode is suitable.
-    pub(super) fn choose_target(
+    pub(in crate::engine::repair) fn choose_target(
         &self,
         block: &Block,
         assessment: &Assessment,

@@ -7,9 +7,9 @@
 
 use doldam_proto::wire::{CancelOrder, order};
 
-use super::task::CopyReason;
 use crate::engine::namespace::view::Block;
 use crate::engine::repair::assess::Assessment;
+use crate::engine::repair::copy::task::CopyReason;
 use crate::engine::repair::replica_set::over_replicated;
 use crate::engine::repair::{Action, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT};
 

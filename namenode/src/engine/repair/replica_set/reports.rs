@@ -9,15 +9,15 @@ use doldam_proto::wire::{
 };
 use doldam_runtime::planted::{Safeguard, is_off};
 
-use super::assess::Assessment;
-use super::replica_set::deletions::{Deletion, DeletionReason, Key};
-use super::replica_set::verifications::Priority;
-use super::{
-    Action, Event, OrderEnd, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
-};
 use crate::engine::cluster::block_report::Finding;
 use crate::engine::cluster::{Mode, Node, Uptime};
 use crate::engine::namespace::view::{self, Block, ReplicaVerdict};
+use crate::engine::repair::assess::Assessment;
+use crate::engine::repair::replica_set::deletions::{Deletion, DeletionReason, Key};
+use crate::engine::repair::replica_set::verifications::Priority;
+use crate::engine::repair::{
+    Action, Event, OrderEnd, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
+};
 use crate::engine::tables::StoreError;
 
 impl RepairPlanner {
@@ -140,7 +140,7 @@ impl RepairPlanner {
         }
     }
 
-    pub(super) fn drop_if_reachable(
+    pub(in crate::engine::repair) fn drop_if_reachable(
         &mut self,
         node: NodeId,
         block: BlockId,
@@ -182,8 +182,8 @@ impl RepairPlanner {
     }
 
     /// Proposes to add a replica to its block's locations. If a deletion of the replica may still run, leaves it to the
-    /// node's next block report. See [`pending_additions`](super::replica_set::pending_additions).
-    pub(super) fn propose_add(
+    /// node's next block report. See [`pending_additions`](crate::engine::repair::replica_set::pending_additions).
+    pub(in crate::engine::repair) fn propose_add(
         &mut self,
         node: NodeId,
         replica: &ReplicaId,
@@ -230,7 +230,7 @@ impl RepairPlanner {
 
     /// Handles a replica that its node no longer has, by proposing to remove it from the block's locations if it is
     /// listed.
-    pub(super) fn lost(
+    pub(in crate::engine::repair) fn lost(
         &mut self,
         node: NodeId,
         id: BlockId,
@@ -306,7 +306,7 @@ impl RepairPlanner {
 
     /// Handles a node's report of a corrupt replica. The node repeats the report until it is commanded to delete the
     /// replica.
-    pub(super) fn bad(
+    pub(in crate::engine::repair) fn bad(
         &mut self,
         node: NodeId,
         id: BlockId,
@@ -351,7 +351,7 @@ impl RepairPlanner {
     }
 
     /// Returns whether the replica is being deleted or is already gone. The next block report will show which.
-    pub(super) fn is_leaving(&self, now: Uptime, key: &Key) -> bool {
+    pub(in crate::engine::repair) fn is_leaving(&self, now: Uptime, key: &Key) -> bool {
         let (node, block, _) = *key;
         self.drops.is_ordered(node, block)
             || self.drops.is_waiting(key)

@@ -6,18 +6,20 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AddReplicaCommand, RemoveReplicaCommand};
 
-use super::copy::task::CopyReason;
 use super::plan::RETRY_AFTER;
-use super::replica_probe::{self, Step};
-use super::replica_set::deletions::DeletionReason;
-use super::replica_set::over_replicated::Removal;
-use super::{PlannerContext, ProposalEnd, ProposedRemoval, RepairPlanner, SuspectedFault};
 use crate::engine::cluster::Uptime;
+use crate::engine::repair::copy::task::CopyReason;
+use crate::engine::repair::replica_probe::{self, Step};
+use crate::engine::repair::replica_set::deletions::DeletionReason;
+use crate::engine::repair::replica_set::over_replicated::Removal;
+use crate::engine::repair::{
+    PlannerContext, ProposalEnd, ProposedRemoval, RepairPlanner, SuspectedFault,
+};
 use crate::engine::tables::StoreError;
 
 impl RepairPlanner {
     /// Handles the result of a proposed change, which was applied or rejected.
-    pub(super) fn proposed(
+    pub(in crate::engine::repair) fn proposed(
         &mut self,
         now: Uptime,
         change: &Change,

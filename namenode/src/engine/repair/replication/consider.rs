@@ -3,15 +3,15 @@
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_runtime::limit::Limit;
 
-use super::assess::Assessment;
-use super::overflow::Origin;
-use super::policy::maintenance;
-use super::replica_set::over_replicated;
-use super::scan::PassSlice;
-use super::under_replicated::Place;
-use super::{PlannerContext, RepairPlanner};
 use crate::engine::cluster::{Cluster, Uptime};
 use crate::engine::namespace::view::{self, Block};
+use crate::engine::repair::assess::Assessment;
+use crate::engine::repair::overflow::Origin;
+use crate::engine::repair::replica_set::over_replicated;
+use crate::engine::repair::retirement::maintenance;
+use crate::engine::repair::scan::PassSlice;
+use crate::engine::repair::under_replicated::Place;
+use crate::engine::repair::{PlannerContext, RepairPlanner};
 use crate::engine::tables::StoreError;
 
 /// The maximum number of blocks that each scan examines per poll.
@@ -21,7 +21,7 @@ const SURVEY_BLOCKS: Limit = Limit::new("namenode.survey_batch", 512);
 
 impl RepairPlanner {
     /// Assesses the next batch of each running scan, and of the blocks whose retry time has come.
-    pub(super) fn scan(
+    pub(in crate::engine::repair) fn scan(
         &mut self,
         now: Uptime,
         around: &PlannerContext<'_>,
@@ -62,17 +62,17 @@ impl RepairPlanner {
     }
 
     /// Returns the size of a batch. The queue must be able to take one, or it would refuse work before any was tried.
-    pub(super) fn slice_blocks(&self) -> usize {
+    pub(in crate::engine::repair) fn slice_blocks(&self) -> usize {
         SLICE_BLOCKS.get().min(self.limits.tracked_max.div_ceil(4))
     }
 
-    pub(super) fn survey_blocks(&self) -> usize {
+    pub(in crate::engine::repair) fn survey_blocks(&self) -> usize {
         SURVEY_BLOCKS.get().min(self.limits.tracked_max.div_ceil(4))
     }
 
     /// Schedules the assessment of the blocks of a datanode that became suspect or dead. If the loss will probably
     /// overflow the queue, a survey is needed anyway, and costs far less than a scan of each datanode.
-    pub(super) fn scan_lost(
+    pub(in crate::engine::repair) fn scan_lost(
         &mut self,
         node: NodeId,
         around: &PlannerContext<'_>,
@@ -126,7 +126,7 @@ impl RepairPlanner {
     }
 
     /// Schedules the assessment of all blocks that need attention, because their repair may have become possible.
-    pub(super) fn reconsider_all(&mut self) {
+    pub(in crate::engine::repair) fn reconsider_all(&mut self) {
         self.scans.start_tracked();
         if self.queue.overflow().has_blocks() {
             self.surveys.hurry();
@@ -163,7 +163,7 @@ impl RepairPlanner {
     }
 
     /// Assesses a block that may have changed. It becomes ready for planning, waits for an event, or leaves the queue.
-    pub(super) fn consider(
+    pub(in crate::engine::repair) fn consider(
         &mut self,
         id: BlockId,
         around: &PlannerContext<'_>,
@@ -183,7 +183,7 @@ impl RepairPlanner {
     }
 
     /// Returns the block, or forgets it if it was deleted.
-    pub(super) fn needed_block(
+    pub(in crate::engine::repair) fn needed_block(
         &mut self,
         id: BlockId,
         around: &PlannerContext<'_>,
@@ -195,7 +195,7 @@ impl RepairPlanner {
         Ok(block)
     }
 
-    pub(super) fn consider_block(
+    pub(in crate::engine::repair) fn consider_block(
         &mut self,
         block: &Block,
         origin: Origin,
@@ -226,7 +226,7 @@ impl RepairPlanner {
         self.queue.record(id, assessment.health(), place, origin);
     }
 
-    pub(super) fn forget(&mut self, id: BlockId) {
+    pub(in crate::engine::repair) fn forget(&mut self, id: BlockId) {
         self.queue.forget(id);
         self.pending_removals.forget(id);
         self.disputes.forget(id);

@@ -7,28 +7,28 @@ use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{CopyOrder, DropOrder, RemoveReplicaCommand, order};
 
-use super::assess::Assessment;
-use super::copy::budget::Resource;
-use super::copy::task::{CopyReason, CopyTask};
-use super::policy::decommission;
-use super::replica_set::deletions::{Deletion, DeletionReason};
-use super::replica_set::over_replicated;
-use super::replica_set::over_replicated::Removal;
-use super::replica_set::pending_removals::PendingRemoval;
 use super::target::Target;
-use super::{
-    Action, DELETIONS_PER_POLL, PlannerContext, ProposedRemoval, RepairPlanner,
-    SHORT_ORDER_TIMEOUT, SuspectedFault,
-};
 use crate::engine::cluster::{Cluster, Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
+use crate::engine::repair::assess::Assessment;
+use crate::engine::repair::copy::budget::Resource;
+use crate::engine::repair::copy::task::{CopyReason, CopyTask};
+use crate::engine::repair::replica_set::deletions::{Deletion, DeletionReason};
+use crate::engine::repair::replica_set::over_replicated;
+use crate::engine::repair::replica_set::over_replicated::Removal;
+use crate::engine::repair::replica_set::pending_removals::PendingRemoval;
+use crate::engine::repair::retirement::decommission;
+use crate::engine::repair::{
+    Action, DELETIONS_PER_POLL, PlannerContext, ProposedRemoval, RepairPlanner,
+    SHORT_ORDER_TIMEOUT, SuspectedFault,
+};
 use crate::engine::tables::StoreError;
 
 /// The delay before a rejected proposal is repeated.
-pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
+pub(in crate::engine::repair) const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The delay before retrying a block that no node can accept. It is retried sooner if a node joins.
-pub(super) const PARKED_FOR: Duration = Duration::from_mins(1);
+pub(in crate::engine::repair) const PARKED_FOR: Duration = Duration::from_mins(1);
 /// The longest backoff after failed copies.
 const RETRY_MAX: Duration = Duration::from_mins(1);
 /// The maximum number of blocks whose last failed or interrupted copy is remembered.
@@ -47,7 +47,7 @@ enum Pair {
 
 impl RepairPlanner {
     /// Starts the copies or the removal that one block needs.
-    pub(super) fn plan(
+    pub(in crate::engine::repair) fn plan(
         &mut self,
         now: Uptime,
         id: BlockId,
@@ -180,7 +180,7 @@ impl RepairPlanner {
         true
     }
 
-    pub(super) fn start_copy(
+    pub(in crate::engine::repair) fn start_copy(
         &mut self,
         now: Uptime,
         block: &Block,
@@ -252,19 +252,19 @@ impl RepairPlanner {
 
     /// Makes the next attempt use the same target, which keeps the partial data for a while. This never happens twice
     /// in a row, because the target may be the cause of the failure.
-    pub(super) fn note_resumable(&mut self, task: CopyTask) {
+    pub(in crate::engine::repair) fn note_resumable(&mut self, task: CopyTask) {
         if !task.resumes && task.reason != CopyReason::Balance {
             remember(&mut self.resumable, task.block, task.target);
         }
     }
 
     /// Returns the timeout for a copy of `bytes`.
-    pub(super) fn timeout_for(&self, bytes: u64) -> Duration {
+    pub(in crate::engine::repair) fn timeout_for(&self, bytes: u64) -> Duration {
         self.limits.copy_timeout + Duration::from_secs(bytes / self.limits.copy_rate_min.max(1))
     }
 
     /// Handles a copy that failed or timed out.
-    pub(super) fn fail_task(
+    pub(in crate::engine::repair) fn fail_task(
         &mut self,
         now: Uptime,
         order: u64,
@@ -275,7 +275,7 @@ impl RepairPlanner {
     }
 
     /// Ends a copy that added no replica. The block is retried after a backoff, with other nodes if possible.
-    pub(super) fn retry_later(
+    pub(in crate::engine::repair) fn retry_later(
         &mut self,
         now: Uptime,
         order: u64,
@@ -296,13 +296,17 @@ impl RepairPlanner {
     }
 
     /// Ends the copy of `block` to `target` and returns its task, or `None` if there was none.
-    pub(super) fn end_task(&mut self, block: BlockId, target: NodeId) -> Option<CopyTask> {
+    pub(in crate::engine::repair) fn end_task(
+        &mut self,
+        block: BlockId,
+        target: NodeId,
+    ) -> Option<CopyTask> {
         let order = self.tasks.find(block, target)?;
         self.release_task(order)
     }
 
     /// Aborts the copies from or to a node that disconnected, and plans their blocks again immediately.
-    pub(super) fn end_tasks_of(
+    pub(in crate::engine::repair) fn end_tasks_of(
         &mut self,
         node: NodeId,
         around: &PlannerContext<'_>,
@@ -322,7 +326,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    pub(super) fn fail_overdue_copies(
+    pub(in crate::engine::repair) fn fail_overdue_copies(
         &mut self,
         now: Uptime,
         around: &PlannerContext<'_>,
@@ -334,13 +338,13 @@ impl RepairPlanner {
     }
 
     /// Returns whether a replica of the block was reported lost or corrupt, and the metadata does not reflect that yet.
-    pub(super) fn has_suspected_fault(&self, block: BlockId) -> bool {
+    pub(in crate::engine::repair) fn has_suspected_fault(&self, block: BlockId) -> bool {
         let of_block = (block, NodeId(0), SuspectedFault::Lost)
             ..=(block, NodeId(u32::MAX), SuspectedFault::Bad);
         self.suspected_faults.range(of_block).next().is_some()
     }
 
-    pub(super) fn release_task(&mut self, order: u64) -> Option<CopyTask> {
+    pub(in crate::engine::repair) fn release_task(&mut self, order: u64) -> Option<CopyTask> {
         let task = self.tasks.end(order)?;
         if !task.is_stored {
             self.release_budget(&task);
@@ -350,7 +354,7 @@ impl RepairPlanner {
         Some(task)
     }
 
-    pub(super) fn release_budget(&mut self, task: &CopyTask) {
+    pub(in crate::engine::repair) fn release_budget(&mut self, task: &CopyTask) {
         match self.rebuild_sources.remove(&(task.block, task.target)) {
             Some(sources) => self.budget.give_back_all(&sources, task.target, task.bytes),
             None => self.budget.give_back(task.source, task.target, task.bytes),
@@ -360,7 +364,7 @@ impl RepairPlanner {
     /// Issues the queued deletions. Each is checked again first, because much may have changed since it was queued, and
     /// is discarded if it is no longer safe. Such a replica is found again later: a good one by a block report, and a
     /// corrupt or unfinished one because its node reports it again within a minute.
-    pub(super) fn issue_deletions(
+    pub(in crate::engine::repair) fn issue_deletions(
         &mut self,
         now: Uptime,
         around: &PlannerContext<'_>,
@@ -408,7 +412,7 @@ impl RepairPlanner {
     }
 
     /// Returns whether `node` may delete its replica: the replica is not listed, is not being added (see
-    /// [`pending_additions`](super::replica_set::pending_additions)), and enough others remain. If the block was
+    /// [`pending_additions`](crate::engine::repair::replica_set::pending_additions)), and enough others remain. If the block was
     /// deleted, none need remain.
     fn may_drop(
         &self,
