@@ -164,8 +164,8 @@ impl Control {
                 self.take_messages(first, &mut events);
             }
             self.take_block_changes(&mut events);
-            self.planner.is_store_behind =
-                self.driver.store_load().is_nearly_full(self.overlay_bytes);
+            let is_store_behind = self.driver.store_load().is_nearly_full(self.overlay_bytes);
+            self.planner.set_store_behind(is_store_behind);
             let (upcoming, _) =
                 self.driver.peek(|tables| Ok(self.planner.upcoming(&events, tables)?));
             self.driver.read_ahead(upcoming.unwrap_or_default()).await;

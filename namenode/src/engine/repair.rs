@@ -8,10 +8,32 @@
 //! A *copy* is the transfer of a replica to another datanode. A *removal* takes a replica out of its block's locations
 //! in the metadata, and a *deletion* makes the datanode delete it.
 //!
-//! [`policy`] and [`balance`] decide which copies a block needs besides reaching its replication factor. [`explain`]
-//! reports why a block is waiting. [`erasure`] converts files to stripes and back, and repairs stripes.
+//! # Parts
 //!
-//! Guarantees:
+//! Each part owns its state. [`parts`] gives them their events, and polls them.
+//!
+//! | Part | Owns | Decides |
+//! |---|---|---|
+//! | [`replication`] | The repair queue | Which block is copied or trimmed next, and between which datanodes |
+//! | its [`replica_set`] | The changes of locations in flight | When an addition, removal or deletion is safe |
+//! | [`scanner`](replication::scanner) | The scans and surveys | Which blocks are assessed without an event |
+//! | [`retirement`] | The passes over leaving datanodes | When such a datanode may go offline |
+//! | [`erasure`] | The conversions, and the walk over files | Which files become stripes, or replicas again |
+//! | [`balance`] | The current run and its moves | Which blocks move to emptier datanodes |
+//!
+//! They share only the [`scheduler`], which has the transfers in progress, their limits, and the actions to return.
+//! Every other part may call replication, which calls none of them: it leaves a [`Notice`](replication::Notice), and
+//! gets what it needs from them as arguments.
+//!
+//! What a block *needs* depends only on its locations and the cluster. [`assess`] computes that, with the rules in
+//! [`policy`], [`retirement`] and [`erasure::assess`], and [`over_replicated`](replica_set::over_replicated) chooses an
+//! excess replica. [`explain`] reports why a block is waiting.
+//!
+//! To add a part, give it a field in [`Parts`], and call it from `poll` and from the arms of its events and notices. A
+//! part that moves blocks can follow the balancer: it checks the scheduler's budget, has replication start a copy, and
+//! names the replica to remove afterwards.
+//!
+//! # Guarantees
 //!
 //! - A copy comes only from a live node, and the limits per node hold.
 //! - A replica is deleted only after its removal from the block's locations is durable, and only while enough others
@@ -28,12 +50,14 @@ mod disputes;
 pub mod erasure;
 pub mod explain;
 pub mod overflow;
+mod parts;
 pub mod policy;
 pub mod replica_probe;
 pub mod replica_set;
 mod replication;
 pub mod retirement;
 pub mod scan;
+mod scheduler;
 pub mod survey;
 pub mod tally;
 pub mod under_replicated;
@@ -47,34 +71,20 @@ use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Order, order};
-use doldam_runtime::limit::Limit;
-use doldam_runtime::planted::{Safeguard, is_off};
 
-use self::balance::automatic::Schedule;
-use self::balance::moves::{Balancing, Move};
-use self::copy::budget::{Budget, BudgetLimits, Resource};
+use self::balance::moves::BalanceStatus;
+use self::copy::budget::BudgetLimits;
 use self::copy::progress::{Copied, Progress};
-use self::copy::task::{CopyTask, Tasks};
-use self::copy::throttle::RateLimiter;
-use self::erasure::convert::Conversions;
-use self::erasure::scan::FileScan;
-use self::policy::pause;
-use self::policy::pause::PauseLimits;
-use self::policy::rack_repair::TopologyWatch;
-use self::replica_set::deletions::{DELETIONS_PENDING_MAX, Deletions};
-use self::replica_set::over_replicated::Removal;
-use self::replica_set::pending_additions::PendingAdditions;
-use self::replica_set::pending_removals::PendingRemovals;
-use self::replica_set::verifications::Verifications;
-use self::scan::Scans;
-use self::survey::Surveys;
-use self::tally::{Counts, Tally};
-use self::under_replicated::RepairQueue;
+use self::copy::task::CopyTask;
+use self::explain::{Explainer, Explanation};
+use self::parts::Parts;
+use self::policy::pause::{self, PauseLimits};
+use self::scheduler::{Scheduler, Turn};
+use self::tally::Counts;
 use super::cluster::block_report::Finding;
 use super::cluster::capacity::Reserved;
-use super::cluster::{Cluster, Node, Uptime};
+use super::cluster::{Cluster, Uptime};
 use super::placement::SeededRng;
-use super::records::meta;
 use super::tables::{StoreError, Tables};
 
 /// The settings of re-replication.
@@ -237,116 +247,27 @@ pub struct RepairStats {
 /// Decides which replicas are copied, verified and deleted.
 #[derive(Debug)]
 pub struct RepairPlanner {
-    limits: RepairLimits,
-    queue: RepairQueue,
-    tasks: Tasks,
-    budget: Budget,
-    drops: Deletions,
-    /// [`RepairStats::drops_backlog`] as of the last poll.
-    drops_backlog: usize,
-    pending_additions: PendingAdditions,
-    verifications: Verifications,
-    scans: Scans,
-    surveys: Surveys,
-    /// The offline datanodes whose blocks are all included in the statistics.
-    counted: BTreeSet<NodeId>,
-    pending_removals: PendingRemovals,
-    disputes: disputes::Disputes,
-    /// The replica removals that were proposed and have no result yet, at most one per block.
-    removing: BTreeMap<BlockId, ProposedRemoval>,
-    /// Replicas reported lost or corrupt whose metadata update is in flight. No decision may rely on them.
-    suspected_faults: BTreeSet<(BlockId, NodeId, SuspectedFault)>,
-    /// The source and target of each block's last failed copy, so that the retry can choose other nodes.
-    failed: BTreeMap<BlockId, (NodeId, NodeId)>,
-    /// The target datanode of each block's interrupted copy. That node keeps the partial data for a while, so one retry
-    /// goes there.
-    resumable: BTreeMap<BlockId, NodeId>,
-    actions: Vec<Action>,
-    last_order: u64,
-    paused: bool,
-    /// Whether a checkpoint is late. No block is planned then, which leaves the memory for changes to clients.
-    pub(crate) is_store_behind: bool,
-    pace: RateLimiter,
-    progress: Progress,
-    failures: u64,
-    topology: TopologyWatch,
-    /// Whether the datanodes that accept replicas may have changed since the last update of `topology`.
-    topology_changed: bool,
-    balancing: Option<Balancing>,
-    balance_schedule: Schedule,
-    /// The balancer moves that are in progress, or that the nodes' reported usage may not reflect yet.
-    moves: BTreeMap<BlockId, Move>,
-    /// The datanodes that each running rebuild reads from, by its block and target.
-    rebuild_sources: BTreeMap<(BlockId, NodeId), Vec<NodeId>>,
-    conversions: Conversions,
-    file_scan: FileScan,
+    scheduler: Scheduler,
+    parts: Parts,
 }
-
-/// The removal of a replica from its block's locations, while it has no result.
-#[derive(Debug, Clone, Copy)]
-struct ProposedRemoval {
-    removal: Removal,
-    /// For a good replica: how many others were verified, and when that began.
-    verified: Option<(usize, Uptime)>,
-}
-
-/// The kind of fault that was reported for a replica among a block's locations. It determines which metadata change is
-/// in flight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum SuspectedFault {
-    /// The replica is missing, and is being removed from the block's locations.
-    Lost,
-    /// The replica is corrupt, and is being marked as such.
-    Bad,
-}
-
-/// The maximum number of ready blocks planned per poll.
-const PLANNED_MAX: Limit = Limit::new("namenode.repair_plans", 256);
-/// No block is planned while this many changes of locations await their results. Copies of small blocks can be faster
-/// than the journal. They would then time out before they are recorded, and be repeated.
-const UNRECORDED_MAX: Limit = Limit::new("namenode.repair_unrecorded", 512);
-/// The maximum number of deletion commands issued per poll.
-const DELETIONS_PER_POLL: Limit = Limit::new("namenode.deletions_per_poll", 1024);
-/// The timeout for deleting or verifying a replica.
-const SHORT_ORDER_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl RepairPlanner {
     /// Creates a planner with an empty queue. It starts with a survey.
     pub fn new(limits: RepairLimits, now: Uptime) -> Self {
-        Self {
-            limits,
-            queue: RepairQueue::new(limits.tracked_max),
-            tasks: Tasks::default(),
-            budget: Budget::new(limits.budget),
-            drops: Deletions::default(),
-            drops_backlog: 0,
-            pending_additions: PendingAdditions::default(),
-            verifications: Verifications::default(),
-            scans: Scans::new(now),
-            surveys: Surveys::new(now),
-            counted: BTreeSet::new(),
-            pending_removals: PendingRemovals::default(),
-            disputes: disputes::Disputes::default(),
-            removing: BTreeMap::new(),
-            suspected_faults: BTreeSet::new(),
-            failed: BTreeMap::new(),
-            resumable: BTreeMap::new(),
-            actions: Vec::new(),
-            last_order: 0,
-            paused: false,
-            is_store_behind: false,
-            pace: RateLimiter::new(limits.bytes_per_sec),
-            progress: Progress::default(),
-            failures: 0,
-            topology: TopologyWatch::default(),
-            topology_changed: true,
-            balancing: None,
-            balance_schedule: Schedule::new(now),
-            moves: BTreeMap::new(),
-            rebuild_sources: BTreeMap::new(),
-            conversions: Conversions::default(),
-            file_scan: FileScan::default(),
-        }
+        Self { scheduler: Scheduler::new(limits), parts: Parts::new(&limits, now) }
+    }
+
+    /// Handles an event that occurred at `now`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn handle_event(
+        &mut self,
+        now: Uptime,
+        event: Event,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
+        self.parts.handle_event(&mut Turn { now, around, scheduler: &mut self.scheduler }, event)
     }
 
     /// Returns the actions that are due at `now`. Each call does a bounded amount of work. Call it again immediately
@@ -360,157 +281,85 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) -> Result<Vec<Action>, StoreError> {
-        self.fail_overdue_copies(now, around)?;
-        let has_stream = |node| around.cluster.node(node).is_some_and(Node::has_stream);
-        for block in self.drops.expire(now, has_stream) {
-            self.queue.unpark(block); // The node can be a copy target for this block again.
-        }
-        self.pending_additions.expire(now);
-        self.update_pause(now, around.cluster);
-        if !self.is_ahead_of_journal() {
-            self.unblock(now);
-        }
-        if std::mem::take(&mut self.topology_changed) {
-            let has_grown = self.topology.has_grown(around.cluster);
-            let has_stripes = has_grown && meta::counters(around.tables)?.sealed_stripes > 0;
-            if self.topology.update(around.cluster) || has_stripes {
-                self.scans.start_placement();
-            }
-        }
-        self.scan(now, around)?;
-        if self.paused {
-            if self.pending_removals.clear() {
-                self.scans.start_tracked();
-            }
-        } else if !self.is_ahead_of_journal() {
-            for _ in 0..PLANNED_MAX.get() {
-                let Some(block) = self.pending_removals.due(now) else { break };
-                self.plan(now, block, around, rng)?;
-            }
-            for _ in 0..PLANNED_MAX.get() {
-                let Some(block) = self.queue.pop_ready() else { break };
-                self.plan(now, block, around, rng)?;
-            }
-        }
-        self.convert(now, around, rng)?;
-        self.issue_verifications(now, around)?;
-        self.issue_deletions(now, around)?;
-        self.drops_backlog = self.drops.waiting_without(around.cluster.summary().live / 3);
-        self.balance(now, around)?;
-        Ok(std::mem::take(&mut self.actions))
+        let scheduler = &mut self.scheduler;
+        scheduler.is_paused = pause::is_paused(around.cluster, &scheduler.limits.pause, now);
+        self.parts.poll(&mut Turn { now, around, scheduler }, rng)?;
+        Ok(self.scheduler.take_actions())
     }
 
     /// Returns whether another call of [`poll_actions`](Self::poll_actions) has work to do immediately.
     pub fn has_backlog(&self) -> bool {
-        let has_blocks = self.queue.has_ready() || self.pending_removals.has_news();
-        let has_plans = (has_blocks && !self.is_ahead_of_journal()) || self.file_scan.has_more;
-        self.scans.has_work() || self.surveys.has_work() || (!self.paused && has_plans)
+        self.parts.has_backlog(&self.scheduler)
     }
 
-    fn is_ahead_of_journal(&self) -> bool {
-        self.pending_additions.under_way() + self.removing.len() + self.suspected_faults.len()
-            >= UNRECORDED_MAX.get()
-            || self.is_store_behind
+    /// Tells the planner the wall-clock time. It only decides when a file is old enough to be converted.
+    pub fn set_wall_ms(&mut self, wall_ms: u64) {
+        self.parts.erasure.wall_ms = wall_ms;
     }
 
-    /// Returns whether the [statistics](Self::stats) may still lack unhealthy blocks that a scan will find.
-    pub fn is_counting(&self, cluster: &Cluster) -> bool {
-        !self.surveys.has_completed() || uncounted(cluster, &self.counted).next().is_some()
+    /// Tells the planner whether a checkpoint is late. No block is planned while it is.
+    pub(crate) fn set_store_behind(&mut self, is_behind: bool) {
+        self.scheduler.is_store_behind = is_behind;
     }
 
-    /// Returns the offline datanodes whose blocks are all included in the [statistics](Self::stats).
-    pub fn counted(&self) -> &BTreeSet<NodeId> {
-        &self.counted
+    /// Creates a datanode command with the next id.
+    pub fn order(&mut self, kind: order::Kind, timeout: Duration) -> Order {
+        self.scheduler.order(kind, timeout)
     }
 
     /// Returns whether a pending removal needs a fresh block report ([`Event::BlockReportConfirmed`]) from this node.
     pub fn awaits(&self, node: NodeId) -> bool {
-        self.pending_removals.awaits(node)
-    }
-
-    /// Makes the blocks that wait for a resource ready again, as far as that resource has capacity.
-    ///
-    /// The number of pending replica removals is limited. Its free slots, less the blocks that are already ready, are
-    /// divided among the datanodes that have blocks waiting for a removal. Otherwise many blocks would be planned only
-    /// to wait again.
-    fn unblock(&mut self, now: Uptime) {
-        let hands = self.queue.hands(self.budget.take_freed());
-        let losing = hands.iter().filter(|hand| matches!(hand, Resource::Deletions(_))).count();
-        let left = self.pending_removals.room().saturating_sub(self.queue.ready());
-        let share = left.div_ceil(losing.max(1));
-        for hand in hands {
-            let room = self.room(now, hand);
-            if room == 0 && matches!(hand, Resource::Sends(_) | Resource::Receives(_)) {
-                self.queue.set_aside(hand);
-            }
-            let is_shared = matches!(hand, Resource::Deletions(_));
-            self.queue.unblock(hand, if is_shared { room.min(share) } else { room });
-        }
-    }
-
-    /// Returns how many of the blocks that wait for the resource `hand` may be planned now.
-    fn room(&self, now: Uptime, hand: Resource) -> usize {
-        match hand {
-            Resource::RateLimiter if !self.pace.may_start(now) => 0,
-            // Remove only as many replicas as the node can delete promptly. Otherwise the block reports that confirmed
-            // the other replicas would be outdated by the time of the deletion.
-            Resource::Deletions(node) => {
-                let drops = DELETIONS_PENDING_MAX.get().saturating_sub(self.drops.pending(node));
-                drops.min(self.pending_removals.room_for(node)).min(PLANNED_MAX.get())
-            }
-            Resource::Sends(_) | Resource::Receives(_) | Resource::RateLimiter => {
-                self.budget.room(hand)
-            }
-        }
+        self.parts.replication.replicas.pending_removals.awaits(node)
     }
 
     /// Returns the current statistics.
     pub fn stats(&self) -> RepairStats {
-        let inside = self.queue.tally();
-        let outside = self.outside();
+        let Parts { replication, scanner, erasure, .. } = &self.parts;
+        let inside = replication.queue().tally();
+        let outside = replication.outside();
         RepairStats {
             counts: inside.counts.plus(outside.counts),
-            running: self.tasks.len(),
-            waiting: self.queue.waiting() + outside.todo_blocks as usize,
-            drops_waiting: self.drops.waiting(),
-            drops_backlog: self.drops_backlog,
-            paused: self.paused,
+            running: self.scheduler.tasks().len(),
+            waiting: replication.queue().waiting() + outside.todo_blocks as usize,
+            drops_waiting: replication.replicas.deletions.waiting(),
+            drops_backlog: replication.replicas.deletions_backlog(),
+            paused: self.scheduler.is_paused,
             todo_bytes: inside.todo_bytes.saturating_add(outside.todo_bytes),
-            copied: self.progress.total(),
-            failures: self.failures,
-            moves_running: self.tasks.moves(),
+            copied: replication.progress().total(),
+            failures: replication.failures(),
+            moves_running: self.scheduler.tasks().moves(),
             disputed: self.disputed_blocks().len(),
-            failed_conversions: self.conversions.failures,
-            lacks_space: self.lacks_space(),
-            has_checked_placement: !self.topology_changed && !self.scans.is_checking_placement(),
+            failed_conversions: erasure.conversions.failures,
+            lacks_space: erasure.lacks_space(),
+            has_checked_placement: scanner.has_checked_placement(),
         }
     }
 
-    /// Returns the sums of the blocks that do not fit in the queue.
-    fn outside(&self) -> Tally {
-        if is_off(Safeguard::CountOutsideQueue) {
-            return Tally::default();
-        }
-        let mut tally = self.queue.overflow().tally().clone();
-        tally.counts.misplaced_stripes = self.queue.overflow().misplaced_stripes();
-        tally
+    /// Returns whether the [statistics](Self::stats) may still lack unhealthy blocks that a scan will find.
+    pub fn is_counting(&self, cluster: &Cluster) -> bool {
+        self.parts.scanner.is_counting(cluster)
+    }
+
+    /// Returns the offline datanodes whose blocks are all included in the [statistics](Self::stats).
+    pub fn counted(&self) -> &BTreeSet<NodeId> {
+        self.parts.scanner.counted()
     }
 
     /// Returns how many blocks of a node in maintenance had too few live replicas elsewhere in the last complete scan.
     /// Returns `None` until a scan has completed.
     pub fn left_on(&self, node: NodeId) -> Option<u64> {
-        self.scans.left_on(node)
+        self.parts.retirement.left_on(node)
     }
 
     /// Returns the copies in progress, oldest first.
     pub fn copies(&self) -> impl Iterator<Item = &CopyTask> {
-        self.tasks.iter()
+        self.scheduler.tasks().iter()
     }
 
     /// Returns a histogram of the under-replicated blocks: the number of blocks for each count of live good replicas.
     pub fn at_risk(&self) -> BTreeMap<usize, u64> {
-        let mut at_risk = self.outside().at_risk;
-        for (live, blocks) in &self.queue.tally().at_risk {
+        let mut at_risk = self.parts.replication.outside().at_risk;
+        for (live, blocks) in &self.parts.replication.queue().tally().at_risk {
             *at_risk.entry(*live).or_default() += blocks;
         }
         at_risk
@@ -518,23 +367,62 @@ impl RepairPlanner {
 
     /// Returns the totals and the recent rate of completed copies.
     pub fn progress(&self) -> &Progress {
-        &self.progress
+        self.parts.replication.progress()
     }
 
     /// Returns the planner's settings.
     pub fn limits(&self) -> &RepairLimits {
-        &self.limits
+        &self.scheduler.limits
     }
 
-    /// Creates a datanode command with the next id.
-    pub fn order(&mut self, kind: order::Kind, timeout: Duration) -> Order {
-        self.last_order += 1;
-        let deadline_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        Order { order_id: self.last_order, deadline_ms, kind: Some(kind) }
+    /// Returns the blocks whose replicas all agree with each other and disagree with the metadata.
+    pub fn disputed_blocks(&self) -> &BTreeSet<BlockId> {
+        self.parts.replication.replicas.disputes.unanimous()
     }
 
-    fn update_pause(&mut self, now: Uptime, cluster: &Cluster) {
-        self.paused = pause::is_paused(cluster, &self.limits.pause, now);
+    /// Returns the status of the current or latest balancer run.
+    pub fn balance_status(&self, now: Uptime, cluster: &Cluster) -> BalanceStatus {
+        self.parts.balancer.status(now, cluster, &self.scheduler)
+    }
+
+    /// Returns why the latest conversion failed, or an empty string if it succeeded.
+    pub fn last_conversion_failure(&self) -> &str {
+        &self.parts.erasure.conversions.last_failure
+    }
+
+    /// Explains why a block has not been repaired yet. Returns `None` if it needs no repair or was deleted.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn explain(
+        &self,
+        now: Uptime,
+        id: BlockId,
+        around: &PlannerContext<'_>,
+    ) -> Result<Option<Explanation>, StoreError> {
+        Explainer::new(&self.parts.replication, &self.scheduler).explain(now, id, around)
+    }
+
+    /// Explains up to `count` waiting blocks, closest to loss first, and then those in a reboot wait.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn explain_waiting(
+        &self,
+        now: Uptime,
+        count: usize,
+        around: &PlannerContext<'_>,
+    ) -> Result<Vec<Explanation>, StoreError> {
+        Explainer::new(&self.parts.replication, &self.scheduler).explain_waiting(now, count, around)
+    }
+
+    /// Returns the blocks that `events` and the next poll will probably read.
+    pub(crate) fn upcoming(
+        &self,
+        events: &[Event],
+        tables: &dyn Tables,
+    ) -> Result<Vec<BlockId>, StoreError> {
+        upcoming::blocks(&self.parts, &self.scheduler, events, tables)
     }
 }
 

@@ -8,10 +8,13 @@
 //! A node's reported usage may or may not reflect a move that still counts as in progress. So a node is a source only
 //! if it is too full even after its outgoing moves, and a target only if it has space even after its incoming moves.
 //! Otherwise blocks would be moved back and forth.
+//!
+//! [`moves`] has the balancer's state, and [`run`] chooses the blocks to move.
 
 pub mod automatic;
 pub mod moves;
 mod rotation;
+mod run;
 
 use std::cmp::Reverse;
 

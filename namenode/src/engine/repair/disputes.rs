@@ -10,14 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::digest::ChainingValue;
-use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, NodeId};
 
-use super::replica_set::verifications::Priority;
-use super::{PlannerContext, RepairPlanner};
-use crate::engine::cluster::Uptime;
-use crate::engine::namespace::view::{self, Block};
-use crate::engine::tables::StoreError;
+use crate::engine::namespace::view::Block;
 
 /// The maximum number of tracked blocks whose intact replicas disagree with the metadata. The replicas of further
 /// blocks are kept too, but not counted.
@@ -32,7 +27,8 @@ pub(super) struct Disputes {
 }
 
 impl Disputes {
-    fn note(&mut self, block: &Block, node: NodeId, content: (u64, ChainingValue)) {
+    /// Records the length and hash that a node reported for its replica.
+    pub(super) fn note(&mut self, block: &Block, node: NodeId, content: (u64, ChainingValue)) {
         if self.reports.len() >= DISPUTES_MAX && !self.reports.contains_key(&block.id) {
             return;
         }
@@ -51,44 +47,10 @@ impl Disputes {
         self.reports.remove(&block);
         self.unanimous.remove(&block);
     }
-}
 
-impl RepairPlanner {
     /// Returns the blocks whose replicas all agree with each other and disagree with the metadata.
-    pub fn disputed_blocks(&self) -> &BTreeSet<BlockId> {
-        &self.disputes.unanimous
-    }
-
-    /// Handles the report that a quarantined replica is intact and has this hash.
-    pub(super) fn intact(
-        &mut self,
-        now: Uptime,
-        node: NodeId,
-        replica: ReplicaId,
-        hash: ChainingValue,
-        around: &PlannerContext<'_>,
-    ) -> Result<(), StoreError> {
-        let block = view::block(around.tables, replica.block)?;
-        let Some(block) = block.filter(|block| block.generation == replica.generation) else {
-            return self.bad(node, replica.block, replica.generation, around);
-        };
-        let matches = (replica.length, hash) == (block.length, block.chaining_value);
-        if !matches && (block.good.contains(&node) || block.bad.contains(&node)) {
-            self.disputes.note(&block, node, (replica.length, hash));
-        }
-        if block.good.contains(&node) || !matches {
-            self.bad(node, block.id, block.generation, around)?;
-        }
-        if matches {
-            self.verifications.failed(node, block.id);
-            self.verifications.request(now, node, block.id, Priority::Urgent);
-        } else {
-            // Verify the other replicas, to find out whether they agree with this one or with the metadata.
-            for other in block.good.iter().filter(|other| **other != node) {
-                self.verifications.request(now, *other, block.id, Priority::Urgent);
-            }
-        }
-        Ok(())
+    pub(super) fn unanimous(&self) -> &BTreeSet<BlockId> {
+        &self.unanimous
     }
 }
 

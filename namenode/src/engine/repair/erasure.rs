@@ -1,10 +1,10 @@
-//! The repair planner's work on stripes.
+//! [`ErasureCoding`] converts files to stripes and back. Replication repairs their members.
 //!
 //! - [`assess`] judges a member by the state of its whole stripe.
 //! - [`homes`] judges where its members are.
-//! - [`repair`] chooses where a member goes, and rebuilds one that has no live replica.
+//! - [`repair`] chooses where a member goes, and the sources from which a lost one is rebuilt.
 //! - [`scan`] walks the directories with a policy, and [`examine`] finds the blocks to convert in either direction.
-//! - [`convert`] takes each stripe through its states.
+//! - [`convert`] takes each stripe through its states, and [`jobs`] has datanodes compute and check its parity.
 //! - [`dissolve`] converts stripes back, a few at a time and only while there is space.
 //! - [`inherited`] judges the stripes that an earlier leader left unsealed.
 //!
@@ -17,24 +17,101 @@
 //! - Parity is deleted only after the data blocks are replicated again.
 
 pub mod assess;
-pub(super) mod convert;
+mod convert;
 pub(crate) mod dissolve;
 mod examine;
 pub mod homes;
 pub(crate) mod inherited;
-mod repair;
-pub(super) mod scan;
+mod jobs;
+pub(super) mod repair;
+mod scan;
+
+use std::time::Duration;
 
 use doldam_proto::id::NodeId;
-use doldam_proto::wire;
+use doldam_proto::wire::erasure_command::Change as Step;
+use doldam_proto::wire::{self, ErasureCommand};
 
-use crate::engine::cluster::Cluster;
+use self::convert::Conversions;
+use self::examine::Round;
+use self::scan::FileScan;
+use super::ProposalEnd;
+use super::replication::Replication;
+use super::scheduler::Turn;
+use crate::engine::cluster::{Cluster, Uptime};
 use crate::engine::namespace::view::{Member, Stripe};
+use crate::engine::placement::SeededRng;
+use crate::engine::records::{meta, stripes};
+use crate::engine::tables::StoreError;
 
 /// The number of stripes that any cluster may convert at a time.
 pub(crate) const CONVERSIONS_MIN: usize = 16;
 /// A large cluster converts one stripe at a time for this many datanodes.
 const NODES_PER_CONVERSION: usize = 4;
+/// The interval between two rounds.
+const ROUND_EVERY: Duration = Duration::from_millis(20);
+
+/// The conversions in progress, and the search for more. Both advance in *rounds*.
+#[derive(Debug, Default)]
+pub(super) struct ErasureCoding {
+    pub(super) conversions: Conversions,
+    pub(super) file_scan: FileScan,
+    /// The wall-clock time, by which files age.
+    pub(super) wall_ms: u64,
+    round_at: Uptime,
+}
+
+impl ErasureCoding {
+    /// Runs a round, if one is due: advances a batch of the changing stripes, and looks for more.
+    pub(super) fn poll(
+        &mut self,
+        turn: &mut Turn<'_>,
+        replication: &mut Replication,
+        rng: &mut SeededRng,
+    ) -> Result<(), StoreError> {
+        if turn.now < self.round_at {
+            return Ok(());
+        }
+        self.round_at = turn.now + ROUND_EVERY;
+        let counters = meta::counters(turn.around.tables)?;
+        self.file_scan.has_more = false;
+        if !counters.erasure_coding {
+            return Ok(());
+        }
+        self.conversions.end_hopeless_jobs(turn);
+        self.conversions.forget_finished(turn.around.tables)?;
+        if turn.scheduler.is_paused || counters.safe_mode {
+            return Ok(());
+        }
+        self.conversions.advance_batch(turn, replication, rng)?;
+        if counters.sealed_stripes > 0 && !stripes::is_upgraded(turn.around.tables)? {
+            self.conversions.upgrade_stripes(turn.scheduler);
+            return Ok(());
+        }
+        self.file_scan.advance(&mut Round {
+            turn,
+            conversions: &mut self.conversions,
+            replication,
+            counters: &counters,
+            wall_ms: self.wall_ms,
+            rng,
+        })
+    }
+
+    /// Handles the result of a proposed step.
+    pub(super) fn step_proposed(&mut self, command: &ErasureCommand, end: ProposalEnd) {
+        match &command.change {
+            Some(Step::UpdateBacklog(_)) => self.file_scan.updates_proposed(end),
+            Some(step) => self.conversions.step_proposed(step, end),
+            None => {}
+        }
+    }
+
+    /// Returns whether stripes are not converted back, because that would fill the cluster.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.conversions.lacks_space.holds() || self.file_scan.lacks_space.holds()
+    }
+}
 
 /// Returns the most stripes that are encoded at a time, and the most that are dissolved at a time.
 pub(crate) fn conversions_max(cluster: &Cluster) -> usize {
@@ -73,7 +150,9 @@ pub(crate) fn located_stripe(
     let located = |(position, member): (usize, &Member)| {
         let is_chosen = |node: &NodeId| sources.contains(&(position, *node));
         let mut nodes = member.good.clone();
-        nodes.retain(|it| is_chosen(it) || (!is_exclusive && cluster.standing(*it).is_present()));
+        nodes.retain(|node| {
+            is_chosen(node) || (!is_exclusive && cluster.standing(*node).is_present())
+        });
         nodes.sort_by_key(|node| (!is_chosen(node), !cluster.standing(*node).is_live()));
         located_member(cluster, member, nodes)
     };

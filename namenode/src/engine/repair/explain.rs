@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
 
+use super::PlannerContext;
 use super::assess::{Assessment, Health};
 use super::copy::budget::Resource;
+use super::erasure::repair::tiers;
 use super::replica_set::over_replicated;
+use super::replication::Replication;
+use super::scheduler::Scheduler;
 use super::under_replicated::Place;
-use super::{PlannerContext, RepairPlanner};
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
@@ -89,7 +92,9 @@ impl WaitReason {
                 "datanodes with replicas are offline; they are marked dead if they do not return"
                     .to_owned()
             }
-Self::Rebooting => "a dead datanode may only be rebooting; decommission it to end the reboot_wait".to_owned(),
+            Self::Rebooting => {
+                "a dead datanode may only be rebooting; decommission it to end the reboot_wait".to_owned()
+            }
             Self::Unconfirmed => {
                 "the replicas are not yet confirmed; none is deleted until they are".to_owned()
             }
@@ -97,33 +102,36 @@ Self::Rebooting => "a dead datanode may only be rebooting; decommission it to en
     }
 }
 
-impl RepairPlanner {
-    /// Explains up to `count` waiting blocks, closest to loss first, and then those in a reboot wait.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub fn explain_waiting(
+/// Reads the state that decides why a block waits.
+pub(super) struct Explainer<'a> {
+    replication: &'a Replication,
+    scheduler: &'a Scheduler,
+}
+
+impl<'a> Explainer<'a> {
+    pub(super) fn new(replication: &'a Replication, scheduler: &'a Scheduler) -> Self {
+        Self { replication, scheduler }
+    }
+
+    pub(super) fn explain_waiting(
         &self,
         now: Uptime,
         count: usize,
         around: &PlannerContext<'_>,
     ) -> Result<Vec<Explanation>, StoreError> {
         let mut explanations = Vec::new();
-        for block in self.queue.nearest_to_loss(count) {
+        for block in self.replication.queue().nearest_to_loss(count) {
             explanations.extend(self.explain(now, block, around)?);
         }
-        for block in self.queue.idle().take(count - explanations.len()) {
+        for block in self.replication.queue().idle().take(count - explanations.len()) {
             let explained = self.explain(now, block, around)?;
-            explanations.extend(explained.filter(|it| it.why == WaitReason::Rebooting));
+            explanations
+                .extend(explained.filter(|explanation| explanation.why == WaitReason::Rebooting));
         }
         Ok(explanations)
     }
 
-    /// Explains why a block has not been repaired yet. Returns `None` if it needs no repair or was deleted.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub fn explain(
+    pub(super) fn explain(
         &self,
         now: Uptime,
         id: BlockId,
@@ -136,7 +144,7 @@ impl RepairPlanner {
         if assessment.is_settled() && assessment.unconfirmed(around.cluster) == 0 {
             return Ok(None);
         }
-        let place = self.queue.place(id);
+        let place = self.replication.queue().place(id);
         let why = self.why(&block, &assessment, place, around);
         let (nodes, more_nodes) = self.node_obstacles(&block, &assessment, &why, around);
         let retry_in = match place {
@@ -161,7 +169,7 @@ impl RepairPlanner {
         if assessment.live.is_empty() && !assessment.is_rebuildable() {
             return WaitReason::NoLiveReplica;
         }
-        let under_way = self.tasks.of_block(block.id).count();
+        let under_way = self.scheduler.tasks().of_block(block.id).count();
         if assessment.copies_needed() <= under_way {
             let removal = over_replicated::removal(assessment, around.cluster, None);
             return if under_way > 0 {
@@ -173,13 +181,15 @@ impl RepairPlanner {
                 || assessment.live.is_empty()
             {
                 WaitReason::HoldersAway
-            } else if removal.is_none() || self.pending_removals.leaves(block.id).is_some() {
+            } else if removal.is_none()
+                || self.replication.replicas.pending_removals.leaves(block.id).is_some()
+            {
                 WaitReason::Unconfirmed
             } else {
                 WaitReason::InTurn
             };
         }
-        if self.paused {
+        if self.scheduler.is_paused {
             return WaitReason::Paused;
         }
         match place {
@@ -187,7 +197,9 @@ impl RepairPlanner {
             Some((Place::Blocked(Resource::Sends(_) | Resource::Receives(_)), _)) => {
                 WaitReason::Busy
             }
-            Some((Place::Parked(_), failures)) if self.failed.contains_key(&block.id) => {
+            Some((Place::Parked(_), failures))
+                if self.replication.last_failed_copy(block.id).is_some() =>
+            {
                 WaitReason::Failed { failures }
             }
             Some((Place::Parked(_), _)) => WaitReason::NoTarget,
@@ -221,7 +233,7 @@ impl RepairPlanner {
             let nodes = assessment.live.iter().filter(is_not);
             nodes.map(|node| (*node, "its block report is not yet confirmed".to_owned()))
         };
-        let keepers = self.pending_removals.unverified(block.id).iter();
+        let keepers = self.replication.replicas.pending_removals.unverified(block.id).iter();
         let unverified = keepers.map(|node| (*node, "its replica is not yet verified".to_owned()));
         match why {
             WaitReason::NoLiveReplica | WaitReason::HoldersAway | WaitReason::Rebooting => {
@@ -246,19 +258,21 @@ impl RepairPlanner {
         assessment: &Assessment,
         around: &PlannerContext<'_>,
     ) -> (Vec<(NodeId, String)>, usize) {
-        let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
+        let (failed_source, failed_target) = self.replication.last_failed_copy(block.id).unzip();
         let request =
             PlacementRequest { bytes: block.length, holders: &block.good, ..Default::default() };
         let avoided =
             assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
         let eligible = candidates(around.cluster.nodes(), around.reserved, &request);
-        let fit = self.tiers(block, assessment, around.cluster, eligible).pop().unwrap_or_default();
+        let fit = tiers(self.scheduler.tasks(), block, assessment, around.cluster, eligible)
+            .pop()
+            .unwrap_or_default();
         let reason = |node: &Node| -> Option<Cow<'static, str>> {
             let id = node.identity.id;
             if assessment.live.contains(&id) {
                 return if Some(id) == failed_source {
                     Some("the last copy from it failed".into())
-                } else if !self.budget.may_send(id, block.length) {
+                } else if !self.scheduler.budget.may_send(id, block.length) {
                     Some("is at its limit for outgoing repair copies".into())
                 } else {
                     // The node can be a source, but not a target.
@@ -267,7 +281,9 @@ impl RepairPlanner {
             }
             match judge(node, around.reserved, &request) {
                 Err(reason) => Some(reason.to_string().into()),
-                Ok(_) if avoided.is_some_and(|it| it.contains(node.identity.location())) => {
+                Ok(_)
+                    if avoided.is_some_and(|domain| domain.contains(node.identity.location())) =>
+                {
                     Some(match avoided {
                         Some(SharedDomain::Host(_)) => {
                             "is on the host that has all replicas".into()
@@ -275,13 +291,13 @@ impl RepairPlanner {
                         _ => "is in the rack that has all replicas".into(),
                     })
                 }
-                Ok(_) if fit.binary_search_by_key(&id, |it| it.node).is_err() => {
+                Ok(_) if fit.binary_search_by_key(&id, |candidate| candidate.node).is_err() => {
                     Some("it, its host or its rack has other blocks of the stripe".into())
                 }
-                Ok(_) if self.drops.is_ordered(id, block.id) => {
+                Ok(_) if self.replication.replicas.deletions.is_ordered(id, block.id) => {
                     Some("is about to delete an older replica of it".into())
                 }
-                Ok(_) if !self.budget.may_receive(id, block.length) => {
+                Ok(_) if !self.scheduler.budget.may_receive(id, block.length) => {
                     Some("is at its limit for incoming repair copies".into())
                 }
                 Ok(_) if Some(id) == failed_target => Some("the last copy to it failed".into()),

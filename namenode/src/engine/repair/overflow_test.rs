@@ -228,10 +228,10 @@ fn deleted_blocks_of_an_offline_datanode_leave_the_counts() {
 fn blocks_are_counted_but_not_copied_while_a_checkpoint_is_late() {
     let mut world = world(&["/a"; 3]);
     files(&mut world, 20, 2, &[1, 2]);
-    world.planner.is_store_behind = true;
+    world.planner.set_store_behind(true);
     assert_eq!(kill(&mut world, &[1]), []);
     assert_eq!(world.planner.stats().counts.under_replicated, 20);
-    world.planner.is_store_behind = false;
+    world.planner.set_store_behind(false);
     let actions = world.poll();
     finish(&mut world, actions);
     assert_eq!(world.replicas_on(3), 20);

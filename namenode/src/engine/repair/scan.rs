@@ -2,21 +2,21 @@
 //!
 //! - A node's blocks are scanned when it becomes suspect, and again when it is declared dead.
 //! - The blocks in the repair queue are scanned when a node returns.
-//! - The blocks of a node that is draining or in maintenance are scanned repeatedly, in *passes*.
 //! - The blocks that [may be misplaced](crowded_index) are scanned when a rack or host appears, and again if the queue
 //!   has refused one of the findings.
 //!
-//! The last two run only while little else is waiting. [Surveys](super::survey) find the other blocks that the queue
-//! has refused.
+//! The last one runs only while little else is waiting. [Surveys](super::survey) find the other blocks that the queue
+//! has refused, and [`retirement`](super::retirement) scans the nodes that are draining or in maintenance.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
+use doldam_runtime::limit::Limit;
 
 use super::survey::RECOUNT_EVERY;
 use super::under_replicated::RepairQueue;
-use super::{PlannerContext, crowded_index};
+use super::{PlannerContext, RepairLimits, crowded_index};
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view;
 use crate::engine::tables::{StoreError, Tables};
@@ -28,10 +28,8 @@ pub struct Scans {
     nodes: BTreeMap<NodeId, Option<BlockId>>,
     tracked: Option<BlockId>,
     tracked_again: bool,
-    /// The repeated scans of the nodes that are draining or in maintenance.
-    passes: BTreeMap<NodeId, Pass>,
     placement: PlacementScan,
-    /// Whether the last batch left a node's pass or the placement scan unfinished.
+    /// Whether the last batch left the placement scan unfinished.
     has_more: bool,
 }
 
@@ -76,21 +74,6 @@ impl PlacementScan {
     }
 }
 
-/// The progress of the repeated scan over one node's blocks.
-#[derive(Debug, Clone, Copy, Default)]
-struct Pass {
-    after: Option<BlockId>,
-    is_running: bool,
-    started: Uptime,
-    next_at: Uptime,
-    /// The number of blocks seen in this pass that still need a copy.
-    needy: u64,
-    /// Whether another assessment has found such a block during this pass, which may have passed it before.
-    is_needed: bool,
-    /// The final value of `needy` in the last complete pass.
-    left: Option<u64>,
-}
-
 /// The pause between two runs of a scan. It grows with the scan's size, so that a large scan does not run all the time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rest {
@@ -130,11 +113,18 @@ impl Rest {
 
 /// The scans of draining nodes and of block placement pause while this many blocks are ready or waiting for a copy.
 const WAITING_MAX: usize = 1024;
-/// The interval between two scans of a node that is draining or in maintenance, once its blocks need no more copies.
-const PASS_EVERY: Duration = Duration::from_mins(1);
-/// The minimum interval between two scans of a node that is draining or in maintenance, while some of its blocks still
-/// need copies.
-const PASS_EVERY_MIN: Duration = Duration::from_secs(1);
+/// The maximum number of blocks that each scan examines per poll.
+const SLICE_BLOCKS: Limit = Limit::new("namenode.repair_scan", 128);
+
+/// Returns the size of a batch. The queue must be able to take one, or it would refuse work before any was tried.
+pub(super) fn batch_blocks(limits: &RepairLimits) -> usize {
+    SLICE_BLOCKS.get().min(limits.tracked_max.div_ceil(4))
+}
+
+/// Returns whether so little is waiting that the scans which are not urgent may continue.
+pub(super) fn has_room(queue: &RepairQueue) -> bool {
+    queue.has_fewer_to_copy(WAITING_MAX)
+}
 
 /// The next batch of blocks to assess.
 #[derive(Debug, Default)]
@@ -148,8 +138,6 @@ pub struct Slice {
     pub placement: Option<PlacementSlice>,
     /// The node whose scan ends with this batch.
     pub scanned: Option<NodeId>,
-    /// The next batch of blocks of a node that is draining or in maintenance.
-    pub leaving: Option<PassSlice>,
 }
 
 /// One batch of the scan that checks the placement of all blocks.
@@ -163,17 +151,6 @@ pub struct PlacementSlice {
     pub is_last: bool,
 }
 
-/// One batch of the scan over a node that is draining or in maintenance.
-#[derive(Debug)]
-pub struct PassSlice {
-    /// The node being scanned.
-    pub node: NodeId,
-    /// The blocks to assess.
-    pub blocks: Vec<BlockId>,
-    /// Whether this is the last batch of the scan over the node's blocks.
-    pub is_last: bool,
-}
-
 impl Scans {
     /// Creates the scan state, with no scan running.
     pub fn new(now: Uptime) -> Self {
@@ -181,7 +158,6 @@ impl Scans {
             nodes: BTreeMap::new(),
             tracked: None,
             tracked_again: false,
-            passes: BTreeMap::new(),
             placement: PlacementScan {
                 after: None,
                 is_wanted: false,
@@ -215,48 +191,6 @@ impl Scans {
         }
     }
 
-    /// Starts repeated scans of the blocks on `node`, beginning now.
-    pub fn start_passes(&mut self, now: Uptime, node: NodeId) {
-        self.passes.insert(node, Pass { next_at: now, ..Pass::default() });
-    }
-
-    /// Stops the repeated scans of a node that is back in service.
-    pub fn stop_passes(&mut self, node: NodeId) {
-        self.passes.remove(&node);
-    }
-
-    /// Records that `needy` blocks of this batch still need a copy. After the last batch, schedules the next pass.
-    pub fn passed(&mut self, now: Uptime, slice: &PassSlice, needy: u64) {
-        let Some(pass) = self.passes.get_mut(&slice.node) else { return };
-        pass.needy += needy;
-        if slice.is_last {
-            let took = now.saturating_sub(pass.started);
-            let needy = pass.needy.max(pass.is_needed.into());
-            let wait = match needy {
-                0 => PASS_EVERY,
-                // Spend at most a tenth of the time on scanning.
-                _ => (took * 10).clamp(PASS_EVERY_MIN, PASS_EVERY),
-            };
-            *pass = Pass { next_at: now + wait, left: Some(needy), ..Pass::default() };
-        }
-    }
-
-    /// Records that a block needs a copy before `node` may go offline, whatever its last scan has found.
-    pub fn still_needed(&mut self, node: NodeId) {
-        let Some(pass) = self.passes.get_mut(&node) else { return };
-        pass.is_needed = true;
-        if pass.left == Some(0) {
-            pass.left = Some(1);
-            pass.next_at = Uptime::ZERO;
-        }
-    }
-
-    /// Returns how many blocks of `node` still needed a copy in its last complete scan. Returns `None` until a scan has
-    /// completed.
-    pub fn left_on(&self, node: NodeId) -> Option<u64> {
-        self.passes.get(&node)?.left
-    }
-
     /// Schedules a scan that checks the placement of all blocks.
     pub fn start_placement(&mut self) {
         self.placement.is_wanted = true;
@@ -288,11 +222,6 @@ impl Scans {
             self.tracked.map_or_else(Vec::new, |after| queue.tracked_after(after, count));
         if let Some((node, after)) = self.nodes.first_key_value() {
             blocks.extend(view::blocks_of_node(tables, *node, *after, count)?);
-        }
-        if let Some((node, pass)) = self.passes.iter().find(|(_, pass)| pass.is_running)
-            && queue.has_fewer_to_copy(WAITING_MAX)
-        {
-            blocks.extend(view::blocks_of_node(tables, *node, pass.after, count)?);
         }
         Ok(blocks)
     }
@@ -328,34 +257,10 @@ impl Scans {
             slice.found.extend(blocks);
         }
         self.has_more = false;
-        if queue.has_fewer_to_copy(WAITING_MAX) {
-            slice.leaving = self.next_of_passes(now, count, tables)?;
+        if has_room(queue) {
             slice.placement = self.placement.next_batch(now, count, around)?;
-            let is_running = self.passes.values().any(|pass| pass.is_running);
-            self.has_more = is_running || self.is_checking_placement();
+            self.has_more = self.is_checking_placement();
         }
         Ok(slice)
-    }
-
-    /// Returns the next batch of blocks of a node that is draining or in maintenance. Continues the running scan, or
-    /// else starts the one that is most overdue.
-    fn next_of_passes(
-        &mut self,
-        now: Uptime,
-        count: usize,
-        tables: &dyn Tables,
-    ) -> Result<Option<PassSlice>, StoreError> {
-        let due = self.passes.iter_mut().filter(|(_, pass)| pass.is_running || pass.next_at <= now);
-        let next = due.min_by_key(|(node, pass)| (!pass.is_running, pass.next_at, **node));
-        let Some((node, pass)) = next else { return Ok(None) };
-        if !pass.is_running {
-            *pass = Pass { is_running: true, started: now, left: pass.left, ..Pass::default() };
-        }
-        let blocks = view::blocks_of_node(tables, *node, pass.after, count)?;
-        let is_last = blocks.len() < count;
-        pass.after = blocks.last().copied();
-        pass.is_running = !is_last;
-        pass.next_at = if is_last { Duration::MAX } else { pass.next_at };
-        Ok(Some(PassSlice { node: *node, blocks, is_last }))
     }
 }

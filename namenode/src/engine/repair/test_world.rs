@@ -323,7 +323,14 @@ impl World {
         };
         let (block, node) = (self.block(BlockId(block)), NodeId(node));
         let is_routine = !(block.good.contains(&node) || block.bad.contains(&node))
-            || self.planner.pending_removals.unverified(block.id).contains(&node);
+            || self
+                .planner
+                .parts
+                .replication
+                .replicas
+                .pending_removals
+                .unverified(block.id)
+                .contains(&node);
         if is_routine {
             self.event(Event::Answered(node, order, OrderEnd::Done));
         }

@@ -8,19 +8,14 @@ use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AddReplicaCommand, MarkBadReplicaCommand, RemoveReplicaCommand, order};
 
-use super::assess::Health;
-use super::copy::budget::Resource;
 use super::explain::WaitReason;
 use super::replica_set::deletions::DELETIONS_PENDING_MAX;
-use super::replica_set::pending_removals::PARTINGS_MAX;
 use super::replication::plan::PARKED_FOR;
 use super::test_world::{
     LENGTH, LIMITS, LIVENESS, VALUE, World, copies, drops, proposals, replica,
 };
-use super::{Action, Event, OrderEnd, PlannerContext};
+use super::{Action, Event, OrderEnd};
 use crate::engine::cluster::block_report::{ANSWER_MAX, Finding};
-use crate::engine::cluster::capacity::Reserved;
-use crate::engine::placement::SeededRng;
 
 fn just_before(time: Duration) -> Duration {
     time.saturating_sub(Duration::from_nanos(1))
@@ -318,22 +313,6 @@ fn an_excess_replica_stays_while_its_node_is_at_the_pending_deletion_limit() {
     let Action::Order(node, order) = &ordered[0] else { panic!("{:?}", ordered[0]) };
     world.event(Event::Answered(*node, order.order_id, OrderEnd::Done));
     assert_eq!(proposals(&world.poll()), [remove(block, 2)]);
-}
-
-#[test]
-fn ready_over_replicated_blocks_are_bounded_by_the_pending_removal_limit() {
-    let mut world = World::new(&["/a", "/a"]);
-    let health = Health { live: 3, wanted: 2, ..Health::default() };
-    for block in 0..LIMITS.tracked_max as u64 {
-        let hand = Resource::Deletions(NodeId(1 + block as u32 % 40));
-        world.planner.queue.block_on(BlockId((1 << 40) + block), health, hand);
-    }
-    let reserved = Reserved::default();
-    let (cluster, tables) = (&world.cluster, &world.tables);
-    let around = PlannerContext { cluster, reserved: &reserved, tables };
-    world.planner.poll_actions(world.now, &around, &mut SeededRng::new(1)).unwrap();
-    let ready = world.planner.queue.ready();
-    assert!((1..=PARTINGS_MAX.get()).contains(&ready), "{ready}");
 }
 
 #[test]

@@ -3,29 +3,32 @@
 
 use doldam_proto::id::BlockId;
 
-use super::{Event, PLANNED_MAX, RepairPlanner};
+use super::Event;
+use super::parts::Parts;
+use super::replication::plan::PLANNED_MAX;
+use super::scheduler::Scheduler;
 use crate::engine::cluster::block_report::Finding;
 use crate::engine::tables::{StoreError, Tables};
 
 /// The pages of more blocks might leave the cache again before they are used.
 const EVENT_BLOCKS_MAX: usize = 2048;
 
-impl RepairPlanner {
-    /// Returns the blocks that `events` and the next poll will probably read.
-    pub(crate) fn upcoming(
-        &self,
-        events: &[Event],
-        tables: &dyn Tables,
-    ) -> Result<Vec<BlockId>, StoreError> {
-        let mut blocks: Vec<BlockId> =
-            events.iter().filter_map(block_of).take(EVENT_BLOCKS_MAX).collect();
-        blocks.extend(self.surveys.upcoming(self.survey_blocks(), tables)?);
-        blocks.extend(self.scans.upcoming(self.slice_blocks(), &self.queue, tables)?);
-        if !self.paused && !self.is_ahead_of_journal() {
-            blocks.extend(self.queue.next_ready().take(PLANNED_MAX.get()));
-        }
-        Ok(blocks)
+/// Returns the blocks that `events` and the next poll will probably read.
+pub(super) fn blocks(
+    parts: &Parts,
+    scheduler: &Scheduler,
+    events: &[Event],
+    tables: &dyn Tables,
+) -> Result<Vec<BlockId>, StoreError> {
+    let queue = parts.replication.queue();
+    let mut blocks: Vec<BlockId> =
+        events.iter().filter_map(block_of).take(EVENT_BLOCKS_MAX).collect();
+    blocks.extend(parts.scanner.upcoming(&scheduler.limits, queue, tables)?);
+    blocks.extend(parts.retirement.upcoming(&scheduler.limits, queue, tables)?);
+    if !scheduler.is_paused && !parts.replication.is_ahead_of_journal(scheduler) {
+        blocks.extend(queue.next_ready().take(PLANNED_MAX.get()));
     }
+    Ok(blocks)
 }
 
 /// Returns the block of the events that come in large numbers, and long after the block was last read.
@@ -43,20 +46,23 @@ mod tests {
 
     use super::*;
     use crate::engine::cluster::capacity::Reserved;
+    use crate::engine::repair::scan::batch_blocks;
+    use crate::engine::repair::scheduler::Turn;
     use crate::engine::repair::test_world::{LENGTH, LIMITS, LIVENESS, World, replica};
-    use crate::engine::repair::{PlannerContext, RepairLimits};
+    use crate::engine::repair::{PlannerContext, RepairLimits, RepairPlanner};
 
     fn scan(world: &mut World) {
         let reserved = Reserved::default();
         let around =
             PlannerContext { cluster: &world.cluster, reserved: &reserved, tables: &world.tables };
-        world.planner.scan(world.now, &around).unwrap();
+        let RepairPlanner { scheduler, parts } = &mut world.planner;
+        parts.scan(&mut Turn { now: world.now, around: &around, scheduler }).unwrap();
     }
 
     #[test]
     fn the_blocks_of_events_scans_surveys_and_plans_are_predicted() {
         let mut world = World::new(&["/a"; 4]);
-        let batch = world.planner.slice_blocks();
+        let batch = batch_blocks(&LIMITS);
         let blocks: Vec<BlockId> =
             (0..=batch).map(|name| world.file(&format!("/{name}"), 3, &[1, 2, 3])).collect();
         world.poll();
@@ -92,9 +98,12 @@ mod tests {
         // The survey replaces the scans of a later and larger loss, but not this one.
         world.advance_to(world.now + LIVENESS.dead_after * 2);
         (9..=10).for_each(|node| world.lose(node));
-        world.planner.surveys.hurry();
+        world.planner.parts.scanner.hurry_survey();
         scan(&mut world);
-        assert_eq!(world.planner.queue.tracked_after(BlockId(last[0].0 - 1), 2), last);
+        assert_eq!(
+            world.planner.parts.replication.queue().tracked_after(BlockId(last[0].0 - 1), 2),
+            last
+        );
     }
 
     #[test]

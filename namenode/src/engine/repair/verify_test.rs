@@ -7,12 +7,17 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::SetReplicationCommand;
 use doldam_proto::wire::command::Change;
 
+use super::assess::Health;
+use super::copy::budget::Resource;
 use super::replica_set::deletions::DELETIONS_PENDING_MAX;
-use super::replica_set::pending_removals::PendingRemoval;
-use super::test_world::{World, copies, drops, proposals, replica, verifications};
-use super::{Event, OrderEnd, UNRECORDED_MAX};
+use super::replica_set::pending_removals::{PARTINGS_MAX, PendingRemoval};
+use super::replication::UNRECORDED_MAX;
+use super::test_world::{LIMITS, World, copies, drops, proposals, replica, verifications};
+use super::{Event, OrderEnd, PlannerContext};
 use crate::engine::cluster::Mode;
 use crate::engine::cluster::block_report::Finding;
+use crate::engine::cluster::capacity::Reserved;
+use crate::engine::placement::SeededRng;
 
 fn world_with_file(wanted: u32, nodes: &[u32]) -> (World, BlockId) {
     let mut world = World::new(&["/a", "/a", "/a"]);
@@ -126,8 +131,16 @@ fn an_unresponsive_node_does_not_delay_removals_that_do_not_depend_on_it() {
         leaves: (NodeId(2), BlockId((1 << 40) + block), Generation(1)),
         keepers: vec![NodeId(1)],
     };
-    for block in 0..world.planner.pending_removals.room_for(NodeId(1)) as u64 {
-        world.planner.pending_removals.may_leave(world.now, stalled(block));
+    for block in
+        0..world.planner.parts.replication.replicas.pending_removals.room_for(NodeId(1)) as u64
+    {
+        world
+            .planner
+            .parts
+            .replication
+            .replicas
+            .pending_removals
+            .may_leave(world.now, stalled(block));
     }
     let delayed = world.file("/delayed", 1, &[1, 2]);
     let free = world.file("/free", 1, &[3, 4]);
@@ -135,7 +148,7 @@ fn an_unresponsive_node_does_not_delay_removals_that_do_not_depend_on_it() {
         verifications(&world.poll()).into_iter().map(|(block, ..)| BlockId(block)).collect()
     };
     assert_eq!(verified(&mut world), [free]);
-    world.planner.pending_removals.forget(stalled(0).leaves.1);
+    world.planner.parts.replication.replicas.pending_removals.forget(stalled(0).leaves.1);
     assert_eq!(verified(&mut world), [delayed]);
 }
 
@@ -157,9 +170,26 @@ fn no_copy_starts_while_the_journal_lags_behind() {
     let (mut world, block) = world_with_file(2, &[1]);
     let unrecorded = |block| (NodeId(3), BlockId((1 << 40) + block), Generation(1));
     for block in 0..UNRECORDED_MAX.get() as u64 {
-        world.planner.pending_additions.start(unrecorded(block));
+        world.planner.parts.replication.replicas.pending_additions.start(unrecorded(block));
     }
     assert_eq!(world.poll(), []);
-    world.planner.pending_additions.ended(&unrecorded(0));
+    world.planner.parts.replication.replicas.pending_additions.ended(&unrecorded(0));
     assert!(matches!(copies(&world.poll())[..], [(copied, 1, _)] if copied == block.0));
+}
+
+#[test]
+fn ready_over_replicated_blocks_are_bounded_by_the_pending_removal_limit() {
+    let mut world = World::new(&["/a", "/a"]);
+    let health = Health { live: 3, wanted: 2, ..Health::default() };
+    let queue = world.planner.parts.replication.queue_mut();
+    for block in 0..LIMITS.tracked_max as u64 {
+        let hand = Resource::Deletions(NodeId(1 + block as u32 % 40));
+        queue.block_on(BlockId((1 << 40) + block), health, hand);
+    }
+    let reserved = Reserved::default();
+    let (cluster, tables) = (&world.cluster, &world.tables);
+    let around = PlannerContext { cluster, reserved: &reserved, tables };
+    world.planner.poll_actions(world.now, &around, &mut SeededRng::new(1)).unwrap();
+    let ready = world.planner.parts.replication.queue().ready();
+    assert!((1..=PARTINGS_MAX.get()).contains(&ready), "{ready}");
 }

@@ -11,15 +11,16 @@ use doldam_proto::wire::erasure_command::Change as Step;
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::conversions_max;
-use super::convert::is_sure;
+use super::convert::{Conversions, is_sure};
 use crate::engine::cluster::{Cluster, Uptime};
 use crate::engine::namespace::view::Stripe;
 use crate::engine::records::{block_owners, inodes};
 use crate::engine::repair::replica_probe::{self, Step as Probed};
+use crate::engine::repair::replica_set::ReplicaSets;
 use crate::engine::repair::replica_set::verifications::Priority;
 use crate::engine::repair::replication::plan::RETRY_AFTER;
-use crate::engine::repair::under_replicated::Place;
-use crate::engine::repair::{PlannerContext, RepairPlanner};
+use crate::engine::repair::scheduler::Turn;
+use crate::engine::repair::under_replicated::{Place, RepairQueue};
 use crate::engine::tables::{StoreError, Tables};
 
 /// The percentage of each datanode's space that converting back leaves free.
@@ -91,76 +92,74 @@ fn replication(tables: &dyn Tables, stripe: &Stripe) -> Result<u32, StoreError> 
     Ok(inodes::require(tables, inode)?.file.map_or(1, |file| file.replication))
 }
 
-impl RepairPlanner {
+impl Conversions {
     /// Proposes to dissolve a stripe, unless too many are being dissolved or less than `percent` would stay free.
     pub(super) fn try_to_dissolve(
         &mut self,
-        now: Uptime,
+        turn: &mut Turn<'_>,
         stripe: &Stripe,
         percent: u64,
-        around: &PlannerContext<'_>,
     ) -> Result<Attempt, StoreError> {
+        let Turn { now, around, .. } = *turn;
         let mut needed = 0;
         if stripe.is_protected() {
-            let (count, others) = self.conversions.dissolving();
+            let (count, others) = self.dissolving();
             if count >= conversions_max(around.cluster) {
                 return Ok(Attempt::Busy);
             }
-            let (bytes, replicas) = (bytes_in_files(stripe), replication(around.tables, stripe)?);
+            let bytes = bytes_in_files(stripe);
+            let replicas = replication(around.tables, stripe)?;
             if !has_space(around.cluster, stripe, replicas, others, percent) {
-                return Ok(if self.conversions.has_active() {
-                    Attempt::Busy
-                } else {
-                    Attempt::NoSpace
-                });
+                return Ok(if self.has_active() { Attempt::Busy } else { Attempt::NoSpace });
             }
             needed = bytes * u64::from(replicas);
         }
-        self.conversions.note_active(now, stripe.id, needed);
-        self.propose_step(Some(stripe.id), Step::Dissolve(stripe.id.0));
+        self.note_active(now, stripe.id, needed);
+        self.propose_step(turn.scheduler, Some(stripe.id), Step::Dissolve(stripe.id.0));
         Ok(Attempt::Begun)
     }
 
     /// Proposes to replicate what is left of a stripe that cannot be decoded. Returns when to look at it again.
     ///
     /// After an outage, the datanodes return one by one. Once a holder is back, the others get `dead_after` to follow.
-    pub(in crate::engine::repair) fn rescue(
-        &mut self,
-        now: Uptime,
-        stripe: &Stripe,
-        cluster: &Cluster,
-    ) -> Duration {
-        let holders =
-            stripe.members.iter().flat_map(|it| &it.good).filter_map(|it| cluster.node(*it));
-        let revived_at =
-            holders.filter(|it| it.standing().is_present()).filter_map(|it| it.revived_at).max();
+    pub(crate) fn rescue(&mut self, turn: &mut Turn<'_>, stripe: &Stripe) -> Duration {
+        let now = turn.now;
+        let cluster = turn.around.cluster;
+        let holders = stripe
+            .members
+            .iter()
+            .flat_map(|member| &member.good)
+            .filter_map(|id| cluster.node(*id));
+        let revived_at = holders
+            .filter(|node| node.standing().is_present())
+            .filter_map(|node| node.revived_at)
+            .max();
         if let Some(until) =
             revived_at.map(|at| at + cluster.dead_after()).filter(|until| now < *until)
         {
             return until.saturating_sub(now);
         }
-        let proposed = &self.conversions.proposed;
-        if proposed.len() >= RESCUES_MAX || proposed.contains(&stripe.id) {
+        if self.proposed.len() >= RESCUES_MAX || self.proposed.contains(&stripe.id) {
             return Duration::from_millis(100);
         }
         let step = if stripe.layout.is_split { Step::Rescue } else { Step::Dissolve };
-        self.propose_step(Some(stripe.id), step(stripe.id.0));
+        self.propose_step(turn.scheduler, Some(stripe.id), step(stripe.id.0));
         RETRY_AFTER
     }
 
     /// Keeps a dissolving stripe among the active ones while one of its blocks is being copied, or is about to be.
-    pub(super) fn note_progress(&mut self, now: Uptime, stripe: &Stripe) {
+    pub(super) fn note_progress(&mut self, now: Uptime, queue: &RepairQueue, stripe: &Stripe) {
         let is_moving = |block: BlockId| {
             matches!(
-                self.queue.place(block),
+                queue.place(block),
                 Some((Place::Ready | Place::Blocked(_) | Place::Running, _))
             )
         };
         if stripe.in_files().any(|block| is_moving(block.id)) {
-            let lacking = stripe
-                .in_files()
-                .map(|it| it.length * u64::from(it.wanted).saturating_sub(it.good.len() as u64));
-            self.conversions.note_active(now, stripe.id, lacking.sum::<u64>().max(1));
+            let lacking = stripe.in_files().map(|block| {
+                block.length * u64::from(block.wanted).saturating_sub(block.good.len() as u64)
+            });
+            self.note_active(now, stripe.id, lacking.sum::<u64>().max(1));
         }
     }
 
@@ -168,22 +167,23 @@ impl RepairPlanner {
     /// copied. A block that stays at one replica is verified first.
     pub(super) fn release_if_replicated(
         &mut self,
-        now: Uptime,
+        turn: &mut Turn<'_>,
+        replicas: &mut ReplicaSets,
         stripe: &Stripe,
-        around: &PlannerContext<'_>,
     ) {
+        let Turn { now, around, .. } = *turn;
         let cluster = around.cluster;
         let enough = cluster.nodes_in_service().max(2);
         let mut is_safe = true;
         for member in stripe.in_files() {
             let sure: Vec<NodeId> =
-                member.good.iter().copied().filter(|it| is_sure(cluster, *it)).collect();
+                member.good.iter().copied().filter(|node| is_sure(cluster, *node)).collect();
             is_safe &= sure.len() >= enough.min(member.wanted as usize);
-            is_safe &= !self.has_suspected_fault(member.id);
+            is_safe &= !replicas.has_suspected_fault(member.id);
             if let (1, Some(node)) = (member.wanted, sure.first())
-                && !*self.conversions.sole_replicas.entry((stripe.id, member.id)).or_default()
+                && !*self.sole_replicas.entry((stripe.id, member.id)).or_default()
             {
-                self.verifications.request(now, *node, member.id, Priority::Normal);
+                replicas.verifications.request(now, *node, member.id, Priority::Normal);
                 is_safe = false;
             }
         }
@@ -197,14 +197,13 @@ impl RepairPlanner {
             }
             let enough = if is_skipped { 0 } else { enough as u32 };
             let release = ReleaseStripe { stripe_id: stripe.id.0, enough };
-            self.propose_step(Some(stripe.id), Step::Release(release));
+            self.propose_step(turn.scheduler, Some(stripe.id), Step::Release(release));
         }
     }
 
     /// Records that a good replica of `block` was verified.
-    pub(in crate::engine::repair) fn sole_replica_verified(&mut self, block: BlockId) {
-        let of_block =
-            self.conversions.sole_replicas.iter_mut().filter(|((_, it), _)| *it == block);
+    pub(crate) fn replica_verified(&mut self, block: BlockId) {
+        let of_block = self.sole_replicas.iter_mut().filter(|((_, sole), _)| *sole == block);
         of_block.for_each(|(_, is_verified)| *is_verified = true);
     }
 }

@@ -6,14 +6,16 @@
 use doldam_proto::erasure::{DATA_BLOCKS_MAX, Layout, Scheme};
 use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::wire::erasure_command::Change as Step;
-use doldam_proto::wire::{BeginStripe, BlockRecord, SetStripeRules, StripeRecord, StripeState};
+use doldam_proto::wire::{
+    BeginStripe, BlockRecord, CountersRecord, SetStripeRules, StripeRecord, StripeState,
+};
 
 use super::conversions_max;
-use super::convert::{has_room_for_job, is_sure};
+use super::convert::{Conversions, is_sure};
 use super::dissolve::{Attempt, KEPT_FREE, kept_free_to_recode};
 use super::homes::{may_be_home, rule_to_seal};
+use super::jobs::has_room_for_job;
 use super::scan::BATCH;
-use crate::engine::cluster::Uptime;
 use crate::engine::namespace::erasure::policy::{Exemption, Goal};
 use crate::engine::namespace::erasure::shape::Shape;
 use crate::engine::namespace::view;
@@ -22,18 +24,22 @@ use crate::engine::placement::{
     PlacementPolicy, PlacementRequest, RackAware, SeededRng, explain, sample,
 };
 use crate::engine::records::{BREAK, CONTINUE, blocks, inodes, stripes};
-use crate::engine::repair::{PlannerContext, RepairPlanner};
+use crate::engine::repair::PlannerContext;
+use crate::engine::repair::replication::Replication;
+use crate::engine::repair::scheduler::Turn;
 use crate::engine::tables::StoreError;
 
 /// No stripe is dissolved to be made again while this many are changing.
 const RECODING_MAX: usize = 8;
 
-/// What holds for all files in one round.
-pub(super) struct Round<'a> {
-    pub(super) now: Uptime,
-    /// The number of stripes that are not sealed yet.
-    pub(super) encoding: usize,
-    pub(super) around: &'a PlannerContext<'a>,
+/// What the files of one round are examined with.
+pub(super) struct Round<'a, 'b> {
+    pub(super) turn: &'a mut Turn<'b>,
+    pub(super) conversions: &'a mut Conversions,
+    pub(super) replication: &'a Replication,
+    pub(super) counters: &'a CountersRecord,
+    pub(super) wall_ms: u64,
+    pub(super) rng: &'a mut SeededRng,
 }
 
 /// What the walk below one directory has found so far.
@@ -45,6 +51,8 @@ pub(super) struct Progress {
     pub(super) is_unfinished: bool,
     /// Whether no datanode could take a new stripe.
     pub(super) has_failed: bool,
+    /// Whether a stripe was not dissolved for lack of space.
+    pub(super) lacks_space: bool,
     /// The wall-clock time at which the current file must be examined again, even if it does not change.
     pub(super) again_ms: Option<u64>,
 }
@@ -86,18 +94,16 @@ enum Fate {
     Awaited,
 }
 
-impl RepairPlanner {
+impl Round<'_, '_> {
     /// Examines the next blocks of the file `id`, and charges them to `left`.
     pub(super) fn examine(
         &mut self,
-        round: &Round<'_>,
         id: InodeId,
         progress: &mut Progress,
         left: &mut usize,
-        rng: &mut SeededRng,
     ) -> Result<Examined, StoreError> {
-        let tables = round.around.tables;
-        let Some(plan) = self.plan_for(round, id)? else { return Ok(Examined::Done) };
+        let tables = self.turn.around.tables;
+        let Some(plan) = self.plan_for(id)? else { return Ok(Examined::Done) };
         progress.again_ms = progress.again_ms.into_iter().chain(plan.again_ms).min();
         let mut batch: Vec<(u32, BlockRecord)> = Vec::new();
         blocks::scan(tables, id, progress.index, &mut |index, block| {
@@ -111,7 +117,7 @@ impl RepairPlanner {
         while let Some((index, block)) = batch.get(at).filter(|_| at < end) {
             let rest = batch[at..].iter().map(|(_, block)| block);
             if block.stripe_id != 0 {
-                if self.judge(round, &plan, InodeId(block.stripe_id), progress)? == Fate::Awaited {
+                if self.judge(&plan, InodeId(block.stripe_id), progress)? == Fate::Awaited {
                     return Ok(Examined::Waits(*index));
                 }
                 at += rest.take_while(|next| next.stripe_id == block.stripe_id).count();
@@ -122,11 +128,11 @@ impl RepairPlanner {
                 continue;
             };
             let run: Vec<_> =
-                rest.take_while(|it| it.stripe_id == 0).take(2 * DATA_BLOCKS_MAX).collect();
+                rest.take_while(|block| block.stripe_id == 0).take(2 * DATA_BLOCKS_MAX).collect();
             let offset = u64::from(*index) * plan.block_bytes;
-            let range = offset..offset + run.iter().map(|it| it.length).sum::<u64>();
+            let range = offset..offset + run.iter().map(|block| block.length).sum::<u64>();
             if let Some((_, next)) = batch.get(at + run.len()).filter(|_| !shape.is_decided(&range))
-                && self.judge(round, &plan, InodeId(next.stripe_id), progress)? == Fate::Awaited
+                && self.judge(&plan, InodeId(next.stripe_id), progress)? == Fate::Awaited
             {
                 return Ok(Examined::Waits(*index));
             }
@@ -135,12 +141,11 @@ impl RepairPlanner {
                 continue;
             };
             progress.again_ms = Some(0);
-            if !self.may_begin(round, shape.scheme) {
+            if !self.may_begin(shape.scheme) {
                 return Ok(Examined::Waits(*index));
             }
             let held = &run[..layout.length.div_ceil(plan.block_bytes) as usize];
-            progress.has_failed |=
-                !self.begin(round, shape.scheme, plan.is_strict, &layout, held, rng);
+            progress.has_failed |= !self.begin(shape.scheme, plan.is_strict, &layout, held);
             at += held.len();
         }
         Ok(match batch.last().filter(|_| batch.len() == BATCH) {
@@ -149,21 +154,22 @@ impl RepairPlanner {
         })
     }
 
-    fn plan_for(&self, round: &Round<'_>, id: InodeId) -> Result<Option<Plan>, StoreError> {
-        let PlannerContext { tables, cluster, .. } = *round.around;
+    fn plan_for(&self, id: InodeId) -> Result<Option<Plan>, StoreError> {
+        let PlannerContext { tables, cluster, .. } = *self.turn.around;
         let record = inodes::get(tables, id)?.filter(|record| record.parent_id != 0);
-        let Some((record, file)) = record.as_ref().and_then(|it| Some((it, it.file.as_ref()?)))
+        let Some((record, file)) =
+            record.as_ref().and_then(|record| Some((record, record.file.as_ref()?)))
         else {
             return Ok(None);
         };
         let goal = Goal::of(tables, id, record)?;
         let is_strict = goal.coding().is_some_and(|(_, policy)| !policy.ignore_topology);
-        let due = goal.due(record, file, self.conversions.wall_ms);
+        let due = goal.due(record, file, self.wall_ms);
         let exemption = due.err();
         let due = due
             .ok()
             .map(|(shape, _)| shape)
-            .filter(|it| obstacle(cluster, it.scheme, !is_strict).is_none());
+            .filter(|shape| obstacle(cluster, shape.scheme, !is_strict).is_none());
         let again_ms = goal.coding().and_then(|(_, policy)| match exemption {
             Some(Exemption::TooNew(_)) => Some(record.modified_ms.saturating_add(policy.after_ms)),
             Some(_) => None,
@@ -172,27 +178,23 @@ impl RepairPlanner {
         Ok(Some(Plan { goal, due, is_strict, block_bytes: file.block_bytes, again_ms }))
     }
 
-    fn may_begin(&self, round: &Round<'_>, scheme: Scheme) -> bool {
-        let beginning = self.conversions.beginning;
-        round.encoding + beginning < conversions_max(round.around.cluster)
-            && has_room_for_job(
-                round.around.cluster,
-                scheme,
-                self.conversions.running() + beginning,
-            )
-            && round.now >= self.conversions.resume_at
-            && !self.is_repairing()
+    fn may_begin(&self, scheme: Scheme) -> bool {
+        let cluster = self.turn.around.cluster;
+        let running = self.conversions.jobs.len() + self.conversions.beginning;
+        self.unsealed() < conversions_max(cluster)
+            && has_room_for_job(cluster, scheme, running)
+            && self.turn.now >= self.conversions.resume_at
+            && !self.replication.is_repairing(self.turn.scheduler)
     }
 
     /// Proposes to dissolve the stripe `id` if the policy asks for that, and otherwise updates its rules.
     fn judge(
         &mut self,
-        round: &Round<'_>,
         plan: &Plan,
         id: InodeId,
         progress: &mut Progress,
     ) -> Result<Fate, StoreError> {
-        let record = stripes::require(round.around.tables, id)?;
+        let record = stripes::require(self.turn.around.tables, id)?;
         let Some(scheme) = Scheme::from_wire(record.scheme) else { return Ok(Fate::Passed) };
         let data_blocks = record.blocks.len().saturating_sub(scheme.parity_blocks());
         let is_split = !record.split_blocks.is_empty();
@@ -214,37 +216,38 @@ impl RepairPlanner {
         }
         let percent = match new {
             _ if plan.goal.wants_replicas() => KEPT_FREE,
-            None => return Ok(self.update_rules(round, plan, id, &record)),
-            Some(_) if progress.has_failed || self.conversions.is_failing(round.now) => {
+            None => return Ok(self.update_rules(plan, id, &record)),
+            Some(_) if progress.has_failed || self.conversions.is_failing(self.turn.now) => {
                 return Ok(Fate::Passed);
             }
-            Some(_) if self.changing(round) >= RECODING_MAX => return Ok(Fate::Awaited),
+            Some(_) if self.changing() >= RECODING_MAX => return Ok(Fate::Awaited),
             Some(shape) => kept_free_to_recode(scheme, shape.scheme),
         };
-        let Some(stripe) = view::stripe(round.around.tables, id)? else { return Ok(Fate::Passed) };
-        let attempt = self.try_to_dissolve(round.now, &stripe, percent, round.around)?;
-        self.file_scan.lacks_space.note(attempt == Attempt::NoSpace);
+        let Some(stripe) = view::stripe(self.turn.around.tables, id)? else {
+            return Ok(Fate::Passed);
+        };
+        let attempt = self.conversions.try_to_dissolve(self.turn, &stripe, percent)?;
+        progress.lacks_space |= attempt == Attempt::NoSpace;
         Ok(awaited_if(attempt == Attempt::Busy || (attempt == Attempt::Begun && new.is_some())))
     }
 
-    fn changing(&self, round: &Round<'_>) -> usize {
-        round.encoding + self.conversions.beginning + self.conversions.dissolving().0
+    /// Returns the number of stripes that are not sealed yet, including the proposed ones.
+    fn unsealed(&self) -> usize {
+        self.counters.encoding_stripes as usize + self.conversions.beginning
+    }
+
+    fn changing(&self) -> usize {
+        self.unsealed() + self.conversions.dissolving().0
     }
 
     /// Records in a sealed stripe whether its policy waives the host and rack rules.
-    fn update_rules(
-        &mut self,
-        round: &Round<'_>,
-        plan: &Plan,
-        id: InodeId,
-        record: &StripeRecord,
-    ) -> Fate {
+    fn update_rules(&mut self, plan: &Plan, id: InodeId, record: &StripeRecord) -> Fate {
         if plan.changes_rules_of(record) {
-            if self.conversions.proposed.len() >= 4 * conversions_max(round.around.cluster) {
+            if self.conversions.proposed.len() >= 4 * conversions_max(self.turn.around.cluster) {
                 return Fate::Awaited;
             }
             let rules = SetStripeRules { stripe_id: id.0, is_strict: plan.is_strict };
-            self.propose_step(Some(id), Step::SetRules(rules));
+            self.conversions.propose_step(self.turn.scheduler, Some(id), Step::SetRules(rules));
         }
         Fate::Passed
     }
@@ -253,15 +256,13 @@ impl RepairPlanner {
     /// Returns false if no datanode can be the encoder.
     fn begin(
         &mut self,
-        round: &Round<'_>,
         scheme: Scheme,
         is_strict: bool,
         layout: &Layout,
         held: &[&BlockRecord],
-        rng: &mut SeededRng,
     ) -> bool {
         assert!(layout.fits(scheme), "{scheme} cannot have {layout:?}");
-        let PlannerContext { cluster, reserved, .. } = *round.around;
+        let PlannerContext { cluster, reserved, .. } = *self.turn.around;
         let sure = |block: &&BlockRecord| {
             let nodes = block.replicas.iter().copied().map(NodeId);
             nodes.filter(|node| is_sure(cluster, *node)).collect::<Vec<_>>()
@@ -280,14 +281,14 @@ impl RepairPlanner {
         let request = PlacementRequest { replicas: 1, bytes, ..Default::default() };
         let suitable = |nodes: Vec<_>| {
             let mut candidates = explain::candidates(nodes.into_iter(), reserved, &request);
-            candidates.retain(|it| homes.admit(it.node));
+            candidates.retain(|candidate| homes.admit(candidate.node));
             candidates
         };
-        let candidates = sample::scattered(cluster, None, rng)
+        let candidates = sample::scattered(cluster, None, self.rng)
             .map(suitable)
-            .filter(|it| it.len() >= sample::targets_min())
+            .filter(|candidates| candidates.len() >= sample::targets_min())
             .unwrap_or_else(|| suitable(cluster.nodes().collect()));
-        let chosen = RackAware.choose(cluster, candidates, &request, rng);
+        let chosen = RackAware.choose(cluster, candidates, &request, self.rng);
         let Some(encoder) = chosen.first() else {
             "no datanode can take the parity: each is offline, unsuitable, or has failed or full disks"
                 .clone_into(&mut self.conversions.last_failure);
@@ -302,7 +303,7 @@ impl RepairPlanner {
             is_split: layout.is_split,
             is_strict,
         };
-        self.propose_step(None, Step::Begin(begin));
+        self.conversions.propose_step(self.turn.scheduler, None, Step::Begin(begin));
         true
     }
 }

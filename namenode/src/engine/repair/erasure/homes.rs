@@ -83,6 +83,22 @@ pub fn misplacement(cluster: &Cluster, stripe: &Stripe) -> Option<String> {
     })
 }
 
+/// Returns the positions of the members that are to be copied to a better home next.
+pub(crate) fn moving(cluster: &Cluster, stripe: &Stripe) -> Vec<usize> {
+    match stripe.state {
+        StripeState::Sealed => Placement::of(cluster, stripe).mover().into_iter().collect(),
+        StripeState::Encoded => {
+            let homes = homes_to_seal(
+                cluster,
+                stripe,
+                &replicas(stripe, |node| may_be_home(cluster, node)),
+            );
+            (0..stripe.members.len()).filter(|at| homes.nodes[*at].is_none()).collect()
+        }
+        StripeState::Encoding | StripeState::Dissolving => Vec::new(),
+    }
+}
+
 /// The replicas that stay of a stripe whose parity protects it, and the best choice among them.
 pub(super) struct Placement<'a> {
     cluster: &'a Cluster,

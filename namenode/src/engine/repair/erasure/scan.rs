@@ -12,17 +12,17 @@ use std::time::Duration;
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::erasure_command::Change as Step;
-use doldam_proto::wire::{BacklogUpdate, CountersRecord, EndUnset, ErasurePolicy, UpdateBacklog};
+use doldam_proto::wire::{BacklogUpdate, EndUnset, ErasurePolicy, UpdateBacklog};
 use doldam_runtime::limit::Limit;
 
+use super::ROUND_EVERY;
 use super::examine::{Examined, Progress, Round};
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::erasure::backlog::is_large;
 use crate::engine::namespace::view::{self, WalkCursor};
-use crate::engine::placement::SeededRng;
 use crate::engine::records::{backlog, inodes, stripes};
-use crate::engine::repair::{PlannerContext, ProposalEnd, RepairPlanner};
+use crate::engine::repair::ProposalEnd;
 use crate::engine::tables::{StoreError, Tables};
 
 /// The number of directory entries and blocks that one round examines.
@@ -68,7 +68,7 @@ pub(in crate::engine::repair) struct FileScan {
     /// How many of the first `updates` are proposed.
     in_flight: usize,
     /// Whether the last round ended only because its budget was used up.
-    pub(in crate::engine::repair) has_more: bool,
+    pub(crate) has_more: bool,
     /// Whether a stripe was not dissolved for lack of space.
     pub(super) lacks_space: Finding,
 }
@@ -113,7 +113,7 @@ struct Walk {
 
 impl FileScan {
     /// Makes the next pass start without a pause, because a policy has changed.
-    pub(in crate::engine::repair) fn hurry(&mut self) {
+    pub(crate) fn hurry(&mut self) {
         self.next_pass_at = Uptime::ZERO;
         self.pass.is_outdated = self.pass.end.is_some();
     }
@@ -135,28 +135,26 @@ impl FileScan {
     }
 
     /// Goes to the next policy or entry, and starts its walk if it needs one. Returns whether the pass goes on.
-    fn enter_next(
-        &mut self,
-        round: &Round<'_>,
-        wall_ms: u64,
-        counters: &CountersRecord,
-    ) -> Result<bool, StoreError> {
-        let tables = round.around.tables;
+    fn enter_next(&mut self, round: &Round<'_, '_>) -> Result<bool, StoreError> {
+        let Round { counters, wall_ms, .. } = *round;
+        let tables = round.turn.around.tables;
         let end = *self.pass.end.get_or_insert(counters.next_inode);
         if let Some((id, policy)) = stripes::policies(tables, self.pass.policy, 1)?.pop() {
             self.pass.policy = id;
             if (counters.backlog_version == 0 || policy.scheme == 0)
                 && view::is_within(tables, id, ROOT_INODE)?
             {
-                self.walk = Some(Walk::new(round.now, id, Source::Policy(policy)));
+                self.walk = Some(Walk::new(round.turn.now, id, Source::Policy(policy)));
             }
             return Ok(true);
         }
-        let Some(entry) = backlog::next(tables, self.pass.entry)?.filter(|it| it.due_ms <= wall_ms)
+        let Some(entry) =
+            backlog::next(tables, self.pass.entry)?.filter(|entry| entry.due_ms <= wall_ms)
         else {
             let pass = std::mem::take(&mut self.pass);
-            let pause = (super::convert::ROUND_EVERY * 10 * pass.rounds).clamp(PAUSE.0, PAUSE.1);
-            self.next_pass_at = if pass.is_outdated { round.now } else { round.now + pause };
+            let pause = (ROUND_EVERY * 10 * pass.rounds).clamp(PAUSE.0, PAUSE.1);
+            self.next_pass_at =
+                if pass.is_outdated { round.turn.now } else { round.turn.now + pause };
             self.lacks_space.end_pass();
             return Ok(false);
         };
@@ -169,7 +167,7 @@ impl FileScan {
         if view::is_within(tables, directory, ROOT_INODE)? {
             let source =
                 if file.is_some() { Source::File(entry) } else { Source::Directory(entry) };
-            let walk = self.walk.insert(Walk::new(round.now, entry.inode, source));
+            let walk = self.walk.insert(Walk::new(round.turn.now, entry.inode, source));
             walk.progress.has_failed = file.is_some() && self.pass.has_failed;
         } else {
             self.update(entry, None);
@@ -189,6 +187,86 @@ impl FileScan {
                 self.update(backlog::Entry { inode, ..backlog::Entry::default() }, due_ms);
             }
         }
+    }
+
+    /// Continues the pass for one round.
+    pub(super) fn advance(&mut self, round: &mut Round<'_, '_>) -> Result<(), StoreError> {
+        let mut left = ROUND_ITEMS;
+        while round.turn.now >= self.next_pass_at && self.updates.len() < UPDATES_MAX.get() {
+            if left == 0 {
+                self.has_more = true;
+                self.pass.rounds += 1;
+                break;
+            }
+            left -= 1;
+            let continues = match self.walk.take() {
+                Some(walk) => self.continue_walk(round, walk, &mut left)?,
+                None => self.enter_next(round)?,
+            };
+            if !continues {
+                break;
+            }
+        }
+        if self.in_flight == 0 && !self.updates.is_empty() {
+            let updates = self.updates.clone();
+            self.in_flight = updates.len();
+            round.conversions.propose_step(
+                round.turn.scheduler,
+                None,
+                Step::UpdateBacklog(UpdateBacklog { updates }),
+            );
+        }
+        Ok(())
+    }
+
+    /// Takes one step of `walk`, and keeps the walk unless it has ended. Returns false if it must wait.
+    fn continue_walk(
+        &mut self,
+        round: &mut Round<'_, '_>,
+        mut walk: Walk,
+        left: &mut usize,
+    ) -> Result<bool, StoreError> {
+        let Some(file) = walk.files.front().copied() else {
+            match walk.source {
+                _ if walk.cursor.is_some() => {
+                    *left = left.saturating_sub(BATCH);
+                    walk.list(round.turn.around.tables)?;
+                    self.walk = Some(walk);
+                }
+                Source::Policy(policy) if policy.scheme == 0 && !walk.progress.is_unfinished => {
+                    let end = EndUnset { inode_id: self.pass.policy.0, set_ms: policy.set_ms };
+                    round.conversions.propose_step(round.turn.scheduler, None, Step::EndUnset(end));
+                }
+                Source::Directory(entry) => self.update(entry, None),
+                Source::Policy(_) | Source::File(_) => {}
+            }
+            return Ok(true);
+        };
+        let is_single = matches!(walk.source, Source::File(_));
+        let examined = round.examine(file, &mut walk.progress, left)?;
+        self.lacks_space.note(walk.progress.lacks_space);
+        self.pass.has_failed |= is_single && walk.progress.has_failed;
+        match examined {
+            Examined::Waits(index)
+                if index == walk.progress.index && !round.conversions.has_active() =>
+            {
+                if round.turn.now >= walk.moved_at + WAIT_MAX || (is_single && self.pass.is_stalled)
+                {
+                    self.pass.is_stalled = true;
+                    return Ok(true);
+                }
+            }
+            Examined::Waits(index) | Examined::UpTo(index) => {
+                walk.progress.index = index;
+                walk.moved_at = round.turn.now;
+            }
+            Examined::Done => {
+                self.leave_file(&mut walk);
+                walk.moved_at = round.turn.now;
+            }
+        }
+        self.walk = Some(walk);
+        Ok(!matches!(examined, Examined::Waits(_)))
     }
 }
 
@@ -211,96 +289,9 @@ impl Walk {
             Err(NamespaceError::Refused(why)) => unreachable!("a cursor needs no path: {why}"),
             Err(NamespaceError::Store(error)) => return Err(error),
         };
-        let large = slice.files.iter().filter(|it| is_large(it.length, it.block_bytes));
+        let large = slice.files.iter().filter(|file| is_large(file.length, file.block_bytes));
         self.files.extend(large.map(|file| file.inode));
         self.cursor = slice.next;
         Ok(())
-    }
-}
-
-impl RepairPlanner {
-    /// Continues the pass for one round.
-    pub(super) fn scan_files(
-        &mut self,
-        now: Uptime,
-        counters: &CountersRecord,
-        around: &PlannerContext<'_>,
-        rng: &mut SeededRng,
-    ) -> Result<(), StoreError> {
-        let round = Round { now, encoding: counters.encoding_stripes as usize, around };
-        let mut left = ROUND_ITEMS;
-        while now >= self.file_scan.next_pass_at && self.file_scan.updates.len() < UPDATES_MAX.get()
-        {
-            if left == 0 {
-                self.file_scan.has_more = true;
-                self.file_scan.pass.rounds += 1;
-                break;
-            }
-            left -= 1;
-            let continues = match self.file_scan.walk.take() {
-                Some(walk) => self.continue_walk(&round, walk, &mut left, rng)?,
-                None => self.file_scan.enter_next(&round, self.conversions.wall_ms, counters)?,
-            };
-            if !continues {
-                break;
-            }
-        }
-        if self.file_scan.in_flight == 0 && !self.file_scan.updates.is_empty() {
-            let updates = self.file_scan.updates.clone();
-            self.file_scan.in_flight = updates.len();
-            self.propose_step(None, Step::UpdateBacklog(UpdateBacklog { updates }));
-        }
-        Ok(())
-    }
-
-    /// Takes one step of `walk`, and keeps the walk unless it has ended. Returns false if it must wait.
-    fn continue_walk(
-        &mut self,
-        round: &Round<'_>,
-        mut walk: Walk,
-        left: &mut usize,
-        rng: &mut SeededRng,
-    ) -> Result<bool, StoreError> {
-        let Some(file) = walk.files.front().copied() else {
-            match walk.source {
-                _ if walk.cursor.is_some() => {
-                    *left = left.saturating_sub(BATCH);
-                    walk.list(round.around.tables)?;
-                    self.file_scan.walk = Some(walk);
-                }
-                Source::Policy(policy) if policy.scheme == 0 && !walk.progress.is_unfinished => {
-                    let end =
-                        EndUnset { inode_id: self.file_scan.pass.policy.0, set_ms: policy.set_ms };
-                    self.propose_step(None, Step::EndUnset(end));
-                }
-                Source::Directory(entry) => self.file_scan.update(entry, None),
-                Source::Policy(_) | Source::File(_) => {}
-            }
-            return Ok(true);
-        };
-        let is_single = matches!(walk.source, Source::File(_));
-        let examined = self.examine(round, file, &mut walk.progress, left, rng)?;
-        let scan = &mut self.file_scan;
-        scan.pass.has_failed |= is_single && walk.progress.has_failed;
-        match examined {
-            Examined::Waits(index)
-                if index == walk.progress.index && !self.conversions.has_active() =>
-            {
-                if round.now >= walk.moved_at + WAIT_MAX || (is_single && scan.pass.is_stalled) {
-                    scan.pass.is_stalled = true;
-                    return Ok(true);
-                }
-            }
-            Examined::Waits(index) | Examined::UpTo(index) => {
-                walk.progress.index = index;
-                walk.moved_at = round.now;
-            }
-            Examined::Done => {
-                scan.leave_file(&mut walk);
-                walk.moved_at = round.now;
-            }
-        }
-        scan.walk = Some(walk);
-        Ok(!matches!(examined, Examined::Waits(_)))
     }
 }

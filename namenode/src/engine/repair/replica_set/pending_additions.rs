@@ -4,8 +4,8 @@
 //! while its deletion is in flight, the locations would list a missing replica, and a good one might be removed as
 //! excess. So a replica may be pending addition or pending deletion, but never both:
 //!
-//! 1. No deletion is issued for a replica that is listed, or whose addition is in progress (`RepairPlanner::may_drop`).
-//! 2. No addition is proposed while a deletion of that replica may still run (`RepairPlanner::propose_add`,
+//! 1. No deletion is issued for a replica that is listed, or whose addition is in progress (`ReplicaSets::may_delete`).
+//! 2. No addition is proposed while a deletion of that replica may still run (`ReplicaSets::add`,
 //!    [`Deletions::is_under_way`](super::deletions::Deletions::is_under_way)).
 //! 3. A block report may be older than an incremental report that arrived before it. So it adds no replica that its
 //!    node recently *denied*, by deleting it or finding it corrupt.

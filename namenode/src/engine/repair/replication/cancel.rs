@@ -7,47 +7,48 @@
 
 use doldam_proto::wire::{CancelOrder, order};
 
+use super::Replication;
 use crate::engine::namespace::view::Block;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::copy::task::CopyReason;
 use crate::engine::repair::replica_set::over_replicated;
-use crate::engine::repair::{Action, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT};
+use crate::engine::repair::scheduler::{SHORT_ORDER_TIMEOUT, Turn};
 
-impl RepairPlanner {
+impl Replication {
     /// Cancels the copies that a block no longer needs, newest first. Balancer moves are not cancelled, because they
     /// serve another purpose.
-    pub(crate) fn cancel_unneeded(
+    pub(super) fn cancel_unneeded(
         &mut self,
+        turn: &mut Turn<'_>,
         block: &Block,
         assessment: &Assessment,
-        around: &PlannerContext<'_>,
     ) {
+        let tasks = turn.scheduler.tasks();
         let is_coming = |order: &u64| {
-            let task = self.tasks.get(*order);
+            let task = tasks.get(*order);
             task.is_some_and(|task| {
                 task.reason != CopyReason::Balance && !block.good.contains(&task.target)
             })
         };
-        let mut coming: Vec<u64> = self.tasks.orders_of_block(block.id).collect();
+        let mut coming: Vec<u64> = tasks.orders_of_block(block.id).collect();
         coming.retain(is_coming);
         let needed = assessment.copies_needed();
-        if coming.len() <= needed || self.has_suspected_fault(block.id) {
+        if coming.len() <= needed || self.replicas.has_suspected_fault(block.id) {
             return;
         }
-        if over_replicated::sure_replicas(assessment, around.cluster) + needed
+        if over_replicated::sure_replicas(assessment, turn.around.cluster) + needed
             < assessment.goal.max(1)
         {
             return;
         }
-        let is_stored = |order: &u64| self.tasks.get(*order).is_some_and(|task| task.is_stored);
+        let is_stored = |order: &u64| tasks.get(*order).is_some_and(|task| task.is_stored);
         coming.sort_by_key(|order| !is_stored(order)); // The sort is stable, so ties stay oldest first.
         for copy_order_id in coming.split_off(needed) {
-            if self.tasks.get(copy_order_id).is_some_and(|task| !task.is_stored)
-                && let Some(task) = self.release_task(copy_order_id)
+            if turn.scheduler.tasks().get(copy_order_id).is_some_and(|task| !task.is_stored)
+                && let Some(task) = self.end_copy(turn.scheduler, copy_order_id)
             {
                 let cancel = order::Kind::Cancel(CancelOrder { copy_order_id });
-                let order = self.order(cancel, SHORT_ORDER_TIMEOUT);
-                self.actions.push(Action::Order(task.source, order));
+                turn.scheduler.send(task.source, cancel, SHORT_ORDER_TIMEOUT);
             }
         }
     }

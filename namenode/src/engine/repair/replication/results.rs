@@ -1,189 +1,178 @@
-//! Handles the result of a change that the planner proposed: applied or rejected.
+//! Handles the events that end a copy, a deletion or a proposed change, and assesses their blocks again.
 
-use std::collections::btree_map::Entry;
-
+use doldam_proto::digest::ChainingValue;
+use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, NodeId};
-use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{AddReplicaCommand, RemoveReplicaCommand};
+use doldam_proto::wire::{AddReplicaCommand, MarkBadReplicaCommand, RemoveReplicaCommand};
 
 use super::plan::RETRY_AFTER;
-use crate::engine::cluster::Uptime;
-use crate::engine::repair::copy::task::CopyReason;
-use crate::engine::repair::replica_probe::{self, Step};
-use crate::engine::repair::replica_set::deletions::DeletionReason;
-use crate::engine::repair::replica_set::over_replicated::Removal;
-use crate::engine::repair::{
-    PlannerContext, ProposalEnd, ProposedRemoval, RepairPlanner, SuspectedFault,
-};
+use super::{Notice, Replication};
+use crate::engine::namespace::view::{self, ReplicaVerdict};
+use crate::engine::repair::replica_set::deletions::{DeletionReason, Key};
+use crate::engine::repair::scheduler::{SHORT_ORDER_TIMEOUT, Turn};
+use crate::engine::repair::{OrderEnd, ProposalEnd};
 use crate::engine::tables::StoreError;
 
-impl RepairPlanner {
-    /// Handles the result of a proposed change, which was applied or rejected.
-    pub(in crate::engine::repair) fn proposed(
+impl Replication {
+    /// Forgets the commands that a node's registration has voided, and the removals that relied on it.
+    pub(crate) fn node_registered(
         &mut self,
-        now: Uptime,
-        change: &Change,
-        end: ProposalEnd,
-        around: &PlannerContext<'_>,
+        turn: &mut Turn<'_>,
+        node: NodeId,
     ) -> Result<(), StoreError> {
-        match change {
-            Change::AddReplica(command) => self.joined(now, command, end, around),
-            Change::RemoveReplica(command) => self.left(now, command, end, around),
-            Change::MarkBadReplica(command) => {
-                let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
-                self.suspected_faults.remove(&(block, node, SuspectedFault::Bad));
-                self.after_proposal(now, block, end, around)
-            }
-            Change::Erasure(command) => {
-                self.step_proposed(command, end);
-                Ok(())
-            }
-            Change::Mkdir(_)
-            | Change::Create(_)
-            | Change::CreateWhole(_)
-            | Change::Entry(_)
-            | Change::Trash(_)
-            | Change::ExpireTrash(_)
-            | Change::Concat(_)
-            | Change::AllocateBlock(_)
-            | Change::CommitBlocks(_)
-            | Change::Complete(_)
-            | Change::RecoverBlock(_)
-            | Change::Flush(_)
-            | Change::Append(_)
-            | Change::BeginRecovery(_)
-            | Change::FinishRecovery(_)
-            | Change::CatchUp(_)
-            | Change::Abandon(_)
-            | Change::ExpireLease(_)
-            | Change::Rename(_)
-            | Change::Delete(_)
-            | Change::SetReplication(_)
-            | Change::SetTimes(_)
-            | Change::RegisterNode(_)
-            | Change::CollectGarbage(_)
-            | Change::ForgetRequests(_)
-            | Change::SetNodeMode(_)
-            | Change::SkipBlocks(_)
-            | Change::DiscardUnknown(_)
-            | Change::Hadoop(_)
-            | Change::Security(_)
-            | Change::SetAttributes(_)
-            | Change::SetXattr(_)
-            | Change::RemoveXattr(_)
-            | Change::NoteReads(_)
-            | Change::SetPolicy(_)
-            | Change::CountTotals(_)
-            | Change::Census(_)
-            | Change::IndexCrowded(_)
-            | Change::AdoptOpenBlocks(_)
-            | Change::Object(_)
-            | Change::SetUserQuota(_)
-            | Change::ChangeAcl(_)
-            | Change::SetAutoBalance(_)
-            | Change::SetSafeMode(_)
-            | Change::CreateSnapshot(_)
-            | Change::DeleteSnapshot(_)
-            | Change::Format(_) => Ok(()),
-        }
-    }
-
-    /// Handles the result of a proposal to add a replica to its block's locations.
-    fn joined(
-        &mut self,
-        now: Uptime,
-        command: &AddReplicaCommand,
-        end: ProposalEnd,
-        around: &PlannerContext<'_>,
-    ) -> Result<(), StoreError> {
-        let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
-        let generation = Generation(command.generation);
-        let was_denied = self.pending_additions.ended(&(node, block, generation));
-        if end != ProposalEnd::Refused {
-            self.after_copy(now, block, node, end);
-        } else if let Some(order) = self.tasks.find(block, node) {
-            self.retry_later(now, order, around)?;
-        }
-        if end == ProposalEnd::Changed {
-            self.disputes.forget(block);
-            replica_probe::emit(Step::Added, (node, block, generation), around);
-        }
-        if was_denied {
-            self.lost(node, block, generation, around)?;
-        }
-        self.consider(block, around)
-    }
-
-    /// Handles the result of a proposal to remove a replica from its block's locations.
-    fn left(
-        &mut self,
-        now: Uptime,
-        command: &RemoveReplicaCommand,
-        end: ProposalEnd,
-        around: &PlannerContext<'_>,
-    ) -> Result<(), StoreError> {
-        let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
-        let generation = Generation(command.generation);
-        let has_suspected_fault =
-            self.suspected_faults.remove(&(block, node, SuspectedFault::Lost));
-        let why = match self.removing.entry(block) {
-            Entry::Occupied(entry) if entry.get().removal.node() == node => {
-                let ProposedRemoval { removal, verified } = entry.remove();
-                if let Some((kept, began)) = verified.filter(|_| end == ProposalEnd::Changed) {
-                    let waited = now.saturating_sub(began);
-                    replica_probe::emit(
-                        Step::Removed { kept, waited },
-                        (node, block, generation),
-                        around,
-                    );
-                }
-                match removal {
-                    Removal::Surplus(_) => Some(DeletionReason::Surplus),
-                    Removal::Drained(_) => Some(DeletionReason::Drained),
-                    Removal::Bad(_) => Some(DeletionReason::Bad),
-                    Removal::Gone(_) => None,
-                }
-            }
-            // The node reported the replica missing, but may have just quarantined it. Delete it as corrupt.
-            Entry::Occupied(_) | Entry::Vacant(_) => Some(DeletionReason::Bad),
-        };
-        self.move_left(now, block, node);
-        if let Some(why) = why.filter(|_| end == ProposalEnd::Changed) {
-            self.drop_if_reachable(node, block, generation, why, around);
-        }
-        self.after_proposal(now, block, end, around)?;
-        if has_suspected_fault && end == ProposalEnd::Refused {
-            // The removal is rejected if this has become the last replica. Mark it corrupt, so that nothing relies on
-            // it.
-            self.bad(node, block, generation, around)?;
+        self.replicas.verifications.forget_node(node);
+        self.replicas.deletions.registered(turn.now, node, turn.now + SHORT_ORDER_TIMEOUT);
+        self.end_copies_of(turn, node)?;
+        for block in self.replicas.pending_removals.forget_keeper(node) {
+            self.consider(turn, block)?;
         }
         Ok(())
     }
 
-    /// Ends a copy after the proposal to add its replica was accepted, and updates the statistics.
-    fn after_copy(&mut self, now: Uptime, block: BlockId, node: NodeId, end: ProposalEnd) {
-        let task = self.end_task(block, node);
-        if let Some(task) = task.filter(|_| end == ProposalEnd::Changed) {
-            self.progress.confirmed(now, task.bytes);
-            if task.reason == CopyReason::Balance {
-                self.move_arrived(task.bytes);
-            }
+    /// Handles a replica that no longer belongs to any block.
+    pub(crate) fn orphaned(&mut self, turn: &Turn<'_>, key: Key) -> Result<(), StoreError> {
+        let (_, block, _) = key;
+        self.replicas.delete(turn, key, DeletionReason::Unowned);
+        // No scan finds a deleted block, so one that waits for an offline datanode would stay counted.
+        if self.queue.place(block).is_some() {
+            self.needed_block(block, turn.around.tables)?;
         }
-        self.failed.remove(&block);
-        self.resumable.remove(&block);
+        Ok(())
+    }
+
+    /// Handles a node's report that it has stored a replica.
+    pub(crate) fn stored(
+        &mut self,
+        turn: &mut Turn<'_>,
+        node: NodeId,
+        replica: &ReplicaId,
+        hash: ChainingValue,
+    ) -> Result<(), StoreError> {
+        let key = (node, replica.block, replica.generation);
+        self.replicas.pending_additions.told(&key);
+        turn.scheduler.mark_stored(replica.block, node);
+        let has_copy_ended = match view::standing(turn.around.tables, node, replica)? {
+            ReplicaVerdict::Unlisted | ReplicaVerdict::Bad => {
+                !self.replicas.add(turn, node, replica, hash)?
+            }
+            ReplicaVerdict::Unowned => {
+                self.replicas.delete(turn, key, DeletionReason::Unowned);
+                false
+            }
+            ReplicaVerdict::Good | ReplicaVerdict::BeingWritten | ReplicaVerdict::Contradiction => {
+                true
+            }
+        };
+        if has_copy_ended {
+            self.end_copy_to(turn.scheduler, replica.block, node);
+            self.consider(turn, replica.block)?;
+        }
+        Ok(())
+    }
+
+    /// Handles a node's report that it deleted a replica.
+    pub(crate) fn dropped(&mut self, turn: &mut Turn<'_>, key: Key) -> Result<(), StoreError> {
+        let (_, block, _) = key;
+        self.queue.unpark(block); // The node can be a copy target for this block again.
+        self.replicas.dropped(turn, key)
+    }
+
+    /// Handles the result of a datanode command, if it is a deletion, a verification or a copy.
+    pub(crate) fn answered(
+        &mut self,
+        turn: &mut Turn<'_>,
+        node: NodeId,
+        order: u64,
+        end: OrderEnd,
+    ) -> Result<(), StoreError> {
+        if end == OrderEnd::Unsent && self.replicas.deletions.unsent(turn.now, node, order) {
+            return Ok(()); // The deletion will be sent again.
+        }
+        if let Some(block) = self.replicas.deletions.answered(node, order) {
+            self.queue.unpark(block);
+            return Ok(());
+        }
+        let verified = self.replicas.verification_answered(turn, node, order, end)?;
+        self.notices.extend(verified.map(Notice::Verified));
+        if end == OrderEnd::Done {
+            return Ok(()); // A copy is complete only when its target reports the replica.
+        }
+        match turn.scheduler.tasks().get(order).copied() {
+            Some(task) if task.source == node && !task.is_stored => {
+                self.note_resumable(task);
+                self.fail_copy(turn, order)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Handles the result of a proposal to add a replica to its block's locations.
+    pub(crate) fn addition_ended(
+        &mut self,
+        turn: &mut Turn<'_>,
+        command: &AddReplicaCommand,
+        end: ProposalEnd,
+    ) -> Result<(), StoreError> {
+        let block = BlockId(command.block_id);
+        let node = NodeId(command.node_id);
+        if end != ProposalEnd::Refused {
+            let task = self.end_copy_to(turn.scheduler, block, node);
+            if let Some(task) = task.filter(|_| end == ProposalEnd::Changed) {
+                self.progress.confirmed(turn.now, task.bytes);
+                self.notices.push(Notice::CopyAdded(task));
+            }
+            self.failed.remove(&block);
+            self.resumable.remove(&block);
+        } else if let Some(order) = turn.scheduler.tasks().find(block, node) {
+            self.retry_later(turn, order)?;
+        }
+        self.replicas.addition_ended(turn, (node, block, Generation(command.generation)), end)?;
+        self.consider(turn, block)
+    }
+
+    /// Handles the result of a proposal to remove a replica from its block's locations.
+    pub(crate) fn removal_ended(
+        &mut self,
+        turn: &mut Turn<'_>,
+        command: &RemoveReplicaCommand,
+        end: ProposalEnd,
+    ) -> Result<(), StoreError> {
+        let block = BlockId(command.block_id);
+        let node = NodeId(command.node_id);
+        let key = (node, block, Generation(command.generation));
+        let was_lost = self.replicas.removal_ended(turn, key, end);
+        self.notices.push(Notice::RemovalEnded(block, node));
+        self.after_proposal(turn, block, end)?;
+        if was_lost && end == ProposalEnd::Refused {
+            // The removal is rejected if this has become the last replica. Mark it corrupt, so that nothing relies on
+            // it.
+            self.replicas.bad(turn, key)?;
+        }
+        Ok(())
+    }
+
+    /// Handles the result of a proposal to mark a replica as corrupt.
+    pub(crate) fn marking_ended(
+        &mut self,
+        turn: &mut Turn<'_>,
+        command: &MarkBadReplicaCommand,
+        end: ProposalEnd,
+    ) -> Result<(), StoreError> {
+        let block = BlockId(command.block_id);
+        self.replicas.marking_ended(block, NodeId(command.node_id));
+        self.after_proposal(turn, block, end)
     }
 
     /// Assesses the block again. If the proposal was rejected, delays the retry by `RETRY_AFTER`.
     fn after_proposal(
         &mut self,
-        now: Uptime,
+        turn: &mut Turn<'_>,
         block: BlockId,
         end: ProposalEnd,
-        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        self.consider(block, around)?;
+        self.consider(turn, block)?;
         if end == ProposalEnd::Refused {
-            self.queue.park_ready(block, now + RETRY_AFTER);
+            self.queue.park_ready(block, turn.now + RETRY_AFTER);
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 
 use doldam_proto::id::NodeId;
 
+use super::Replication;
 use crate::engine::cluster::Node;
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::namespace::view::Block;
@@ -13,13 +14,16 @@ use crate::engine::placement::stripe::stays;
 use crate::engine::placement::{
     Candidate, PlacementPolicy, PlacementRequest, RackAware, SeededRng, explain, sample,
 };
+use crate::engine::repair::PlannerContext;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::copy::task::CopyReason;
+use crate::engine::repair::erasure::repair::tiers;
 use crate::engine::repair::policy::rack_repair;
-use crate::engine::repair::{PlannerContext, RepairPlanner};
+use crate::engine::repair::replica_set::deletions::Deletions;
+use crate::engine::repair::scheduler::{Scheduler, Turn};
 
 /// The result of choosing a target for a copy.
-pub(in crate::engine::repair) enum Target {
+pub(super) enum Target {
     Free(NodeId),
     /// This node is suitable, but it and the other suitable nodes are at their limit for incoming copies.
     Busy(NodeId),
@@ -27,7 +31,8 @@ pub(in crate::engine::repair) enum Target {
 
 /// The search for one target.
 struct Search<'a> {
-    planner: &'a RepairPlanner,
+    scheduler: &'a Scheduler,
+    deletions: &'a Deletions,
     around: &'a PlannerContext<'a>,
     block: &'a Block,
     assessment: &'a Assessment,
@@ -38,23 +43,25 @@ struct Search<'a> {
     resumable: Option<NodeId>,
 }
 
-impl RepairPlanner {
+impl Replication {
     /// Returns the target for one more copy of `block`, or `None` if no datanode is suitable.
-    pub(in crate::engine::repair) fn choose_target(
+    pub(super) fn choose_target(
         &self,
+        turn: &Turn<'_>,
         block: &Block,
         assessment: &Assessment,
-        around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) -> Option<Target> {
-        let coming = self.tasks.of_block(block.id).map(|task| task.target);
+        let around = turn.around;
+        let coming = turn.scheduler.tasks().of_block(block.id).map(|task| task.target);
         let mut holders: Vec<NodeId> = block.good.iter().copied().chain(coming).collect();
         if assessment.reason() == CopyReason::Maintenance {
             // The copy stands in for such a replica, so it may need to be in the same rack.
             holders.retain(|node| !around.cluster.mode(*node).is_maintenance());
         }
         let search = Search {
-            planner: self,
+            scheduler: turn.scheduler,
+            deletions: &self.replicas.deletions,
             around,
             block,
             assessment,
@@ -75,17 +82,17 @@ impl RepairPlanner {
 }
 
 impl<'a> Search<'a> {
-    /// Returns those of `nodes` that can take the copy, as [tiers](RepairPlanner::tiers).
+    /// Returns those of `nodes` that can take the copy, as [`tiers`].
     fn tiers(&self, nodes: impl Iterator<Item = &'a Node>) -> Vec<Vec<Candidate<'a>>> {
-        let Self { planner, around, block, assessment, .. } = *self;
+        let Self { scheduler, deletions, around, block, assessment, .. } = *self;
         let avoided =
             assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
         let mut candidates = explain::candidates(nodes, around.reserved, &self.request);
-        candidates.retain(|it| {
-            !planner.drops.is_ordered(it.node, block.id)
-                && !avoided.is_some_and(|domain| domain.contains(it.location))
+        candidates.retain(|candidate| {
+            !deletions.is_ordered(candidate.node, block.id)
+                && !avoided.is_some_and(|domain| domain.contains(candidate.location))
         });
-        planner.tiers(block, assessment, around.cluster, candidates)
+        tiers(scheduler.tasks(), block, assessment, around.cluster, candidates)
     }
 
     fn in_sample(&self, rng: &mut SeededRng) -> Option<Target> {
@@ -104,11 +111,11 @@ impl<'a> Search<'a> {
                 && cluster.has_taker_outside(SharedDomain::Rack(rack))
         });
         let mut best = self.tiers(drawn.into_iter()).swap_remove(0);
-        best.retain(|it| {
-            !hosts.contains(&it.location)
-                && Some(it.location.rack) != only_rack
-                && !self.block.bad.contains(&it.node)
-                && (Some(it.node) != self.failed || self.failed == self.resumable)
+        best.retain(|candidate| {
+            !hosts.contains(&candidate.location)
+                && Some(candidate.location.rack) != only_rack
+                && !self.block.bad.contains(&candidate.node)
+                && (Some(candidate.node) != self.failed || self.failed == self.resumable)
         });
         if best.len() < sample::targets_min() { None } else { self.in_tier(&best, rng) }
     }
@@ -116,7 +123,7 @@ impl<'a> Search<'a> {
     /// Prefers nodes without the block, and falls back to nodes whose replica is corrupt.
     fn in_tier(&self, tier: &[Candidate<'_>], rng: &mut SeededRng) -> Option<Target> {
         let mut without = tier.to_vec();
-        without.retain(|it| !self.block.bad.contains(&it.node));
+        without.retain(|candidate| !self.block.bad.contains(&candidate.node));
         let resumes = |node| Some(node) == self.resumable && self.is_free(node);
         self.place(&without, resumes, rng)
             .map(Target::Free)
@@ -143,7 +150,7 @@ impl<'a> Search<'a> {
     }
 
     fn is_free(&self, node: NodeId) -> bool {
-        self.planner.budget.may_receive(node, self.block.length)
+        self.scheduler.budget.may_receive(node, self.block.length)
     }
 
     /// Returns the policy's choice among the `allowed` ones of `candidates`.
@@ -153,7 +160,8 @@ impl<'a> Search<'a> {
         allowed: impl Fn(NodeId) -> bool,
         rng: &mut SeededRng,
     ) -> Option<NodeId> {
-        let candidates: Vec<_> = candidates.iter().copied().filter(|it| allowed(it.node)).collect();
+        let candidates: Vec<_> =
+            candidates.iter().copied().filter(|candidate| allowed(candidate.node)).collect();
         if candidates.is_empty() {
             return None;
         }
