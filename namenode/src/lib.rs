@@ -19,6 +19,7 @@ mod health;
 pub mod journal;
 pub mod member;
 pub mod metrics;
+mod migrate;
 mod options;
 mod role;
 pub mod rpc;

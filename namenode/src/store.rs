@@ -18,6 +18,7 @@
 mod backend;
 mod builder;
 mod checkpoint;
+mod checksum_builder;
 mod checksums;
 #[cfg(test)]
 mod conformance_test;
@@ -29,7 +30,6 @@ mod database;
 mod file;
 mod header;
 mod lookup_cache;
-mod migration;
 mod overlay;
 mod pinned;
 mod scrub;
@@ -106,16 +106,14 @@ impl Store {
         Self::over(Database::open(disk, dir, options)?)
     }
 
-    /// Adds page checksums to the store of a directory of format 1, after verifying it against redb's own checksums.
-    ///
-    /// The database file is not changed. Any existing checksum file is replaced: the previous release may have
-    /// changed the database since an interrupted migration.
+    /// Builds the store's page checksums, after verifying it against redb's own checksums. Any existing checksum file
+    /// is replaced, and the database file is not changed.
     ///
     /// # Errors
-    /// If the database is damaged, or the disk fails or is full. The previous release can still use the store then.
-    pub fn migrate(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StoreError> {
+    /// If the database is damaged, or the disk fails or is full. The store is then unchanged.
+    pub fn rebuild_checksums(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StoreError> {
         if has_file(disk, dir, file::TABLES_NAME)? {
-            migration::build_checksums(disk, dir)?;
+            checksum_builder::build_checksums(disk, dir)?;
         }
         Ok(())
     }

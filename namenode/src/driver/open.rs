@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use doldam_proto::FsError;
 use doldam_proto::id::{ClusterId, Epoch};
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{Caller, Command, CountTotalsCommand, FormatCommand, outcome};
+use doldam_proto::wire::{Caller, Command, FormatCommand};
 use doldam_runtime::Seams;
-use doldam_runtime::disk::{DirLock, Disk, create_dir_durably, make_private};
+use doldam_runtime::disk::{DirLock, create_dir_durably, make_private};
 use doldam_runtime::tasks::{BackgroundTasks, inline, with_causes};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -25,15 +24,14 @@ use super::durable_index::DurableIndex;
 use super::queue::ProposalQueue;
 use super::scrub::{self, ScrubMetrics, ScrubOptions};
 use super::{BlockChanges, Driver, Shared, writer};
-use crate::directory::identity::{self, Identity, IdentityError};
+use crate::directory::identity::{self, IdentityError};
 use crate::directory::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, lock_dir};
 use crate::engine::namespace::{apply_again, view};
 use crate::journal::{self, JournalEnd, JournalOptions, RecordRef, Replay};
 use crate::metrics::Metrics;
+use crate::migrate;
 use crate::store::{Store, StoreOptions};
 
-/// The number of inodes that one `CountTotals` command processes.
-const COUNT_BATCH_INODES: u32 = 10_000;
 /// A new epoch exceeds the previous one by a random amount, up to this limit. A namenode restored from an old copy must
 /// not reuse an epoch that datanodes remember, or they would mistake its commands for ones that they have already
 /// executed.
@@ -117,31 +115,12 @@ pub(super) async fn start(
             info!(cluster = %folder, "formatted a new namenode");
         }
     }
-    count_totals(&driver).await.map_err(StartError::Count)?;
+    let has_totals = driver.read(|tables| Ok(view::totals_are_kept(tables)?)).await;
+    if !has_totals.map_err(StartError::Count)? {
+        let counted = migrate::count_totals(|change| driver.propose(None, change)).await;
+        counted.map_err(StartError::Count)?;
+    }
     Ok(driver)
-}
-
-/// Computes each directory's content summary if the state was written by a release that did not maintain them. This
-/// runs once, before any request is served.
-async fn count_totals(driver: &Driver) -> Result<(), FsError> {
-    if driver.read(|tables| Ok(view::totals_are_kept(tables)?)).await? {
-        return Ok(());
-    }
-    info!("computing the totals of each directory; this is done only once");
-    let mut counted = 0_u64;
-    loop {
-        let change = Change::CountTotals(CountTotalsCommand { max_items: COUNT_BATCH_INODES });
-        let Some(outcome::Kind::Garbage(slice)) = driver.propose(None, change).await?.kind else {
-            return Err(FsError::Internal {
-                what: "computing the totals returned an unexpected outcome".to_owned(),
-            });
-        };
-        counted += u64::from(slice.items);
-        if !slice.more {
-            info!(inodes = counted, "counted");
-            return Ok(());
-        }
-    }
 }
 
 /// Opens the directory on a separate thread, because reading the checkpoint and the journal blocks for a long time.
@@ -172,7 +151,7 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
         Some(identity) if identity.format == identity::MEMBER_FORMAT => {
             return Err(unusable(IdentityError::Member));
         }
-        Some(identity) => migrate(disk, dir, identity)?,
+        Some(identity) => migrate::directory(disk, dir, identity)?,
         None => {
             let new_id = || ClusterId(seams.random.next_id());
             identity::open(disk.as_ref(), dir, &[LOCK_FILE], new_id).map_err(unusable)?
@@ -190,17 +169,6 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
         return Err(format_disabled());
     }
     Ok(Opened { lock, cluster, store, end })
-}
-
-/// Migrates a directory of format 1 to the current format. Replacing `VERSION` commits the migration: until then the
-/// previous release can use the directory, and from then on it refuses to.
-fn migrate(disk: &Arc<dyn Disk>, dir: &Path, found: Identity) -> Result<ClusterId, StartError> {
-    let (from, to) = (found.format, identity::FORMAT);
-    info!(dir = %dir.display(), from, to, "migrating the directory; this verifies the whole store");
-    Store::migrate(disk, &dir.join(STORE_DIR))?;
-    identity::write(disk.as_ref(), dir, found.cluster)
-        .map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;
-    Ok(found.cluster)
 }
 
 /// Applies a journal record that follows the last command in `store`.

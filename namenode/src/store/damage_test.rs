@@ -126,7 +126,7 @@ fn a_migration_never_accepts_a_flipped_byte_of_a_page_in_use() {
         let disk = good.copy();
         disk.flip(&tables_path(), offset);
         let before = disk.bytes_of(&tables_path());
-        if is_refused(Store::migrate(&shared(&disk), Path::new(DIR))) {
+        if is_refused(Store::rebuild_checksums(&shared(&disk), Path::new(DIR))) {
             assert_eq!(disk.paths(), [tables_path()]);
             assert!(disk.bytes_of(&tables_path()) == before);
             refused += 1;
@@ -147,7 +147,7 @@ fn a_refused_migration_names_the_damaged_page() {
     strip_checksums(&disk, Path::new(DIR));
     let page = live_page(&disk);
     disk.flip(&tables_path(), page + 500);
-    let error = Store::migrate(&shared(&disk), Path::new(DIR)).unwrap_err().to_string();
+    let error = Store::rebuild_checksums(&shared(&disk), Path::new(DIR)).unwrap_err().to_string();
     assert!(error.contains(&format!("/store/tables.redb, near offset {page}: ")), "{error}");
 }
 

@@ -25,7 +25,7 @@ use super::checksums::Checksums;
 use super::file::{self, CHECKSUMS_NAME, Monitor, StoreFile, TABLES_NAME};
 use super::overlay::Overlay;
 use super::view::View;
-use super::{StoreOptions, migration};
+use super::{StoreOptions, checksum_builder};
 use crate::engine::records::format;
 use crate::engine::tables::{Change, StoreError, Table, Visit};
 
@@ -84,10 +84,10 @@ impl Database {
         let exists = |name| monitor.run(OPENING, || file::exists(disk.as_ref(), &dir.join(name)));
         if !exists(TABLES_NAME)? {
             monitor.run("creating the database", || create(disk.as_ref(), dir, &monitor))?;
-            migration::build_checksums(disk, dir)?;
+            checksum_builder::build_checksums(disk, dir)?;
         } else if !exists(CHECKSUMS_NAME)? {
             warn!(dir = %dir.display(), "{CHECKSUMS_NAME} is missing; verifying the store to rebuild it");
-            migration::build_checksums(disk, dir)?;
+            checksum_builder::build_checksums(disk, dir)?;
         }
         let checksum_cache_bytes = options.cache_bytes / CHECKSUM_CACHE_DIVISOR;
         let mut database = Self::unopened(disk, dir, monitor);

@@ -1,5 +1,5 @@
-//! Builds the checksum file of a database that has none: a directory of format 1, a new store, or one whose checksum
-//! file was removed.
+//! Builds the checksum file of a database that has none: a new store, one whose checksum file was removed, or one
+//! that is being [migrated](crate::migrate).
 //!
 //! The database itself is not changed, and the checksum file gets its name last. A crash or a full disk at any point
 //! therefore leaves the store as it was. The extra space is 0.1% of the database.
