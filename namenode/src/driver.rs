@@ -58,8 +58,7 @@ pub use self::scrub::{ScrubMetrics, ScrubOptions};
 pub(crate) use self::term::{Term, TermParts};
 use crate::directory::StartError;
 use crate::engine::cluster::capacity::Reservations;
-use crate::engine::features::{self, FEATURE_LEVEL, Level};
-
+use crate::engine::features::{self, FEATURE_LEVEL, Level, Rules};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
@@ -169,20 +168,13 @@ impl Driver {
         &self,
         request: Option<RequestId>,
         caller: Option<Caller>,
-        mut change: Change,
+        change: Change,
     ) -> Result<Outcome, FsError> {
-        if let Change::CatchUp(command) = &mut change
-            && !command.unheard.is_empty()
-            && !self.supports(Level::SnapshotRecovery)?
-        {
-            command.unheard.clear(); // An older member would ignore them.
-        }
         let (level, feature) = features::required_level(&change);
         self.require_level(level, feature)?;
         let time_ms = self.shared.seams.clock.wall_ms();
-        let level = self.level_of_rules()?;
-        // Older members may repeat the check, and must then count the same entries.
-        let checks = turns::checks_for(caller.as_ref().filter(|_| level != 0));
+        let level = self.rules()? as u32;
+        let checks = turns::checks_for(caller.as_ref());
         let mut command = Command { time_ms, request, caller, level, change: Some(change) };
         loop {
             let payload = Bytes::from(command.encode_to_vec());
@@ -342,18 +334,14 @@ impl Driver {
         self.shared.progress.durable() >= index
     }
 
-    /// Returns the level whose rules a new command follows.
-    fn level_of_rules(&self) -> Result<u32, FsError> {
-        for level in [Level::SafeDefaults, Level::Applications] {
-            if self.supports(level)? {
-                return Ok(level as u32);
-            }
-        }
-        Ok(0)
+    /// Returns the rules that a new command follows.
+    fn rules(&self) -> Result<Rules, FsError> {
+        let is_safe = self.supports(Level::SafeDefaults)?;
+        Ok(if is_safe { Rules::SafeDefaults } else { Rules::Applications })
     }
 
     /// Whether every namenode that applies this driver's changes supports the feature `level`.
-    pub(crate) fn supports(&self, level: Level) -> Result<bool, FsError> {
+    fn supports(&self, level: Level) -> Result<bool, FsError> {
         let Some(quorum) = &self.shared.quorum else { return Ok(true) };
         // A group's level never falls, so the store is read only until it is high enough.
         if quorum.feature_level.load(Ordering::Relaxed) < level as u32 {
@@ -365,14 +353,9 @@ impl Driver {
     }
 
     /// Fails unless every namenode supports `level`. `what` names the features that need it.
-    pub(crate) fn require_level(&self, level: Level, what: &str) -> Result<(), FsError> {
+    fn require_level(&self, level: Level, what: &str) -> Result<(), FsError> {
         if self.supports(level)? {
             return Ok(());
-        }
-        if level == Level::Hadoop {
-            // This error makes a Hadoop client retry.
-            let why = "Hadoop clients can write only after all namenodes are upgraded".to_owned();
-            return Err(FsError::Unavailable { why });
         }
         let why = "available only after all namenodes are upgraded".to_owned();
         Err(FsError::NotAllowed { path: what.to_owned(), why })

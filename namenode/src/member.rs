@@ -29,18 +29,23 @@ mod runner;
 mod salvage;
 mod snapshot;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use doldam_proto::FsError;
+use doldam_proto::group::MEMBERS_MAX;
 use doldam_proto::wire::peer_ack::Verdict;
 use doldam_proto::wire::{
     HandoverResponse, JoinRequest, LogPosition, Membership, PeerBatch, PeerStatus, ReadLogResponse,
 };
+use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 pub(crate) use self::directory::{convert, remove_leftovers};
 use self::downloads::Downloads;
@@ -59,6 +64,7 @@ use crate::engine::tables::StoreError;
 
 /// Maximum number of inputs queued for the Raft runner thread. Further inputs wait in their network streams.
 const INPUTS_MAX: Limit = Limit::new("namenode.member.inputs", 64);
+const IGNORED_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 type Reply<T> = oneshot::Sender<Result<T, FsError>>;
 
@@ -98,6 +104,8 @@ pub(crate) struct Member {
     /// The last membership that this member applied.
     membership: Mutex<Membership>,
     downloads: Mutex<Downloads>,
+    /// When each ignored peer was last logged, by member id.
+    ignored: Mutex<BTreeMap<u64, Uptime>>,
     inputs: mpsc::Sender<Input>,
     pub(crate) parts: TermParts,
 }
@@ -166,6 +174,18 @@ impl Member {
     pub(crate) async fn read_log(&self, id: u64, after: u64) -> Result<ReadLogResponse, FsError> {
         self.keep_log_for(id, after);
         self.request(|reply| Input::ReadLog { id, after, reply }).await
+    }
+
+    /// Logs that the peer with this `status` is ignored until it is upgraded. It reconnects many times a second.
+    pub(crate) fn note_ignored(&self, status: &PeerStatus) {
+        let now = self.parts.seams.clock.now();
+        let mut ignored = self.ignored.lock();
+        ignored.retain(|_, logged_at| now.saturating_sub(*logged_at) < IGNORED_LOG_INTERVAL);
+        if ignored.len() < MEMBERS_MAX && !ignored.contains_key(&status.from) {
+            ignored.insert(status.from, now);
+            let PeerStatus { address, version, .. } = status;
+            warn!(address, version, "ignoring a member whose release is too old; upgrade it");
+        }
     }
 
     fn is_sole_voter(&self) -> bool {

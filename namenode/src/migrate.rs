@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | A directory of format 1, without page checksums | [`directory`] | `c489dad` |
 //! | Directories without content summaries | [`count_totals`] | `c489dad` |
+//! | A group below the baseline feature level | [`baseline_membership`] | `a0d672ed/group`, `bce9827e/group` |
 //!
 //! These are commands of the engine, which the leader proposes in the background:
 //!
@@ -23,18 +24,23 @@
 //! | Journal commands with a lower `Command::level` | Their old effect: see `Transaction::follows` | `*/killed` |
 //! | Inodes without permissions | Open to all users: see `permissions_of` | `c489dad` |
 
+#[cfg(test)]
+mod tests;
+
 use std::path::Path;
 use std::sync::Arc;
 
 use doldam_proto::FsError;
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{CountTotalsCommand, Outcome, outcome};
+use doldam_proto::wire::{CountTotalsCommand, Membership, Outcome, PeerStatus, outcome};
 use doldam_runtime::disk::Disk;
 use tracing::info;
 
 use crate::directory::identity::{self, Identity};
 use crate::directory::{STORE_DIR, StartError};
+use crate::engine::features::Level;
+use crate::engine::membership::at_level;
 use crate::store::Store;
 
 /// The number of inodes that one `CountTotals` command processes.
@@ -77,4 +83,17 @@ where
             return Ok(());
         }
     }
+}
+
+/// Returns the membership that a leader must commit before it serves, if its group is below the baseline level.
+///
+/// Other levels wait until every member has reported its support, which a dead member never does. This one need not:
+/// [old peers](is_old_peer) have no part in any quorum, and stop when they apply the entry.
+pub(crate) fn baseline_membership(current: &Membership) -> Option<Membership> {
+    at_level(current, Level::Baseline as u32)
+}
+
+/// Whether the sender of `status` runs 0.1.1 or an earlier release. Members ignore its messages.
+pub(crate) const fn is_old_peer(status: &PeerStatus) -> bool {
+    status.feature_level < Level::Baseline as u32
 }

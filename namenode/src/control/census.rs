@@ -4,7 +4,6 @@ use doldam_proto::wire::CensusCommand;
 use doldam_proto::wire::command::Change;
 
 use crate::driver::Driver;
-use crate::engine::features::Level;
 use crate::engine::namespace::attributes::census::{has_begun, is_done};
 use crate::engine::records::{meta, security};
 
@@ -21,6 +20,6 @@ pub(crate) fn is_due(driver: &Driver) -> bool {
         let counters = meta::counters(tables)?;
         Ok(!is_done(&counters) && (has_begun(&counters) || security::get(tables)?.is_some()))
     });
-    // The errors can be ignored, because a store failure already stops the process.
-    is_wanted.unwrap_or(false) && driver.supports(Level::Census).unwrap_or(false)
+    // The error can be ignored, because a store failure already stops the process.
+    is_wanted.unwrap_or(false)
 }

@@ -43,10 +43,8 @@ impl Findings {
         }
     }
 
-    /// Returns the findings in the leader's `status`, if it has any. Release a0d672ed sends only the lost datanodes.
+    /// Returns the findings in the leader's `status`, if it has any.
     pub(crate) fn sent_in(status: &PeerStatus) -> Option<Self> {
-        let is_older_release = status.condition.is_none();
-        let condition = status.cluster.clone().or(is_older_release.then(Default::default))?;
-        Some(Self { lost: status.dead_datanodes.clone(), condition })
+        Some(Self { lost: status.dead_datanodes.clone(), condition: status.cluster.clone()? })
     }
 }

@@ -9,7 +9,6 @@ use tracing::{error, info, warn};
 
 use super::Control;
 use crate::driver::Driver;
-use crate::engine::features::Level;
 use crate::engine::lease_recovery::{Loss, RecoveryReport};
 use crate::engine::namespace::snapshot::deleted_open_files::is_complete;
 use crate::engine::namespace::view;
@@ -29,10 +28,6 @@ pub(crate) fn may_have_abandoned_blocks(driver: &Driver) -> bool {
     counters.is_ok_and(|it| it.snapshots > 0 && !is_complete(&it))
 }
 
-fn is_adoption_due(driver: &Driver) -> bool {
-    may_have_abandoned_blocks(driver) && driver.supports(Level::SnapshotRecovery).unwrap_or(false)
-}
-
 /// Keeps at most one adoption command in flight.
 #[derive(Debug, Default)]
 pub(super) struct Adoption {
@@ -41,7 +36,7 @@ pub(super) struct Adoption {
 
 impl Adoption {
     pub(super) fn tick(&mut self, driver: &Driver) -> Option<Change> {
-        if self.is_running { None } else { self.next(is_adoption_due(driver)) }
+        if self.is_running { None } else { self.next(may_have_abandoned_blocks(driver)) }
     }
 
     /// Returns the next batch if there is `more` to do.

@@ -12,7 +12,6 @@ use std::time::Duration;
 use doldam_proto::wire::{Caller, CollectGarbageCommand, FileHold, HoldChanges, LocateRequest};
 use doldam_runtime::clock::Uptime;
 
-use super::features::{Level, is_reached};
 use super::namespace::view::{self, Located};
 use super::records::{garbage, holds, meta};
 use super::tables::{StoreError, Tables};
@@ -63,7 +62,7 @@ impl Holds {
         is_renewal: bool,
     ) -> Result<(), StoreError> {
         let length = file.status.length;
-        if length <= SMALL_FILE_BYTES || !is_reached(tables, Level::Applications)? {
+        if length <= SMALL_FILE_BYTES {
             return Ok(());
         }
         self.inherit(now, tables)?;
@@ -118,9 +117,6 @@ impl Holds {
         let counters = meta::counters(tables)?;
         let queue_end = counters.garbage_tail.min(counters.garbage_head + u64::from(max_items));
         let has_garbage = counters.garbage_head < queue_end;
-        if !is_reached(tables, Level::Applications)? {
-            return Ok(has_garbage.then_some(CollectGarbageCommand { max_items, holds: None }));
-        }
         self.inherit(now, tables)?;
         let mut changes = HoldChanges { queue_end, ..HoldChanges::default() };
         if now >= self.sweep_at {

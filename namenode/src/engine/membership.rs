@@ -160,6 +160,11 @@ pub(crate) fn improve(
         }
     }
     let level = current.members.iter().map(|member| level_of(member.id)).min()?;
+    at_level(current, level)
+}
+
+/// Returns the membership with the feature `level`, or `None` if the group has reached it.
+pub(crate) fn at_level(current: &Membership, level: u32) -> Option<Membership> {
     (level > current.feature_level).then(|| Membership { feature_level: level, ..changed(current) })
 }
 

@@ -51,7 +51,6 @@ use self::slow_calls::SlowCalls;
 use super::Context;
 use super::entry::guard::token_cannot;
 use crate::callers::{Derivation, PresentedKey, own_client_id};
-use crate::engine::features::Level;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::tables::Tables;
@@ -250,11 +249,6 @@ impl Context {
 }
 
 impl Invocation<'_> {
-    /// Whether every namenode stores ACLs, and has the other features of that level.
-    fn has_acl_level(&self) -> Result<bool, FsError> {
-        self.context.driver.supports(Level::Acl)
-    }
-
     /// Fails unless the caller is a superuser. `what` describes the operation.
     fn require_superuser(&self, what: &str) -> Result<(), FsError> {
         if self.caller.superuser {

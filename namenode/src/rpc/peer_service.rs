@@ -29,6 +29,7 @@ use crate::engine::features::FEATURE_LEVEL;
 use crate::engine::membership::refusal;
 use crate::engine::succession::Witness;
 use crate::member::{Member, MembershipChange};
+use crate::migrate::is_old_peer;
 use crate::rpc::service::service;
 
 /// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the metadata changes
@@ -208,12 +209,14 @@ impl Exchange {
             if let Some(status) = &batch.status {
                 check_status(status).ok().filter(|()| status.from == self.from)?;
                 let verdict = self.member.judge(status);
-                if verdict == Verdict::Unspecified {
-                    self.gate.role.security.note_peer(&status.address, status.has_certificate);
-                }
                 if verdict != Verdict::Unspecified {
                     return Some(verdict);
                 }
+                if is_old_peer(status) {
+                    self.member.note_ignored(status);
+                    return None;
+                }
+                self.gate.role.security.note_peer(&status.address, status.has_certificate);
             }
             let entries: usize = batch.messages.iter().map(|message| message.entries.len()).sum();
             let is_acknowledged = batch.status.is_some() || entries >= ACK_ENTRIES;

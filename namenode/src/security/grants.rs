@@ -13,7 +13,6 @@ use doldam_proto::wire::{
 use super::authority::{self, Authority};
 use super::{Security, SecurityError, keyring};
 use crate::driver::{Driver, RequestContext};
-use crate::engine::features::{Level, is_reached};
 use crate::engine::records::security;
 
 /// The limit on a server's address, which keeps the list of all servers within one message.
@@ -109,11 +108,6 @@ impl Security {
             request.kerberos.take().filter(|_| server.role() == ServerRole::Namenode)
         {
             self.kerberos.note_report(&request.address, report);
-        }
-        if let Some(report) = request.report.as_mut().filter(|it| it.reenrolls) {
-            // An older member would store the report without this field.
-            report.reenrolls =
-                driver.read(|tables| Ok(is_reached(tables, Level::Applications)?)).await?;
         }
         self.expiries.note_https(&server.key_id, request.https_expires_ms);
         if (&server.address, &server.report) != (&request.address, &request.report) {

@@ -24,7 +24,6 @@ use crate::config::SecureMode;
 use crate::control::census;
 use crate::directory::identity;
 use crate::driver::Driver;
-use crate::engine::features::Level;
 use crate::engine::records::security;
 use crate::rpc::Gate;
 use crate::security::{Security, SecurityError, authority, ownership};
@@ -351,7 +350,7 @@ impl Keeper {
         let next = if authority.now_ms.abs_diff(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64
         {
             authority.rotate_block_key(&secrets)?
-        } else if secrets.credential_key.is_none() && driver.supports(Level::Token)? {
+        } else if secrets.credential_key.is_none() {
             authority.rotate_credential_key(&secrets)?
         } else {
             return Ok(());
@@ -361,11 +360,6 @@ impl Keeper {
     }
 
     async fn enable(&self, driver: &Driver) -> Result<SecurityRecord, SecurityError> {
-        if !driver.supports(Level::Security)? {
-            return Err(SecurityError::Options(
-                "the cluster can be secured only after all namenodes are upgraded",
-            ));
-        }
         self.gate.role.security.enable(driver, self.client_addresses(), None).await
     }
 

@@ -29,7 +29,7 @@ use super::tree::{delete, hadoop_trash, mkdir};
 use super::write::create::lease_held;
 use super::write::{create, flush};
 use super::{NamespaceError, write};
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::records::{children, inodes};
 
 /// Checks the caller's permissions and applies the change.
@@ -147,7 +147,7 @@ fn create(txn: &mut Transaction<'_>, command: &CreateCommand) -> Result<Kind, Na
     } else if command.parents {
         let nearest = nearest_permissions(txn, &path)?;
         // What a sticky ancestor does not pass on still counts under a default ACL.
-        let masked_bits = if txn.follows(Level::Applications) { nearest } else { 0 };
+        let masked_bits = if txn.follows(Rules::Applications) { nearest } else { 0 };
         make_parents(txn, &path, inherited_by_parents(nearest), masked_bits)?;
         directory::mark_default_mode(txn)?;
     }

@@ -23,7 +23,7 @@ use super::attributes::{census, owners};
 use super::resolve::{already_exists, lookup, not_found, parse};
 use super::transaction::Transaction;
 use super::{NamespaceError, hadoop};
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::records::{BREAK, CONTINUE, children, garbage, inodes, meta, snapshots, totals};
 use crate::engine::tables::StoreError;
 
@@ -52,7 +52,7 @@ pub(super) fn create(
         id,
         created_ms: txn.time_ms,
         changes_noted: true,
-        attributes_noted: txn.follows(Level::Applications),
+        attributes_noted: txn.follows(Rules::Applications),
         census_done: census::is_done(&txn.counters),
         payer: owners::payer_for(txn, directory)?,
     };

@@ -14,7 +14,7 @@ use super::NamespaceError;
 use super::access::{ChangeCheck, Protocol, TreeChecks};
 use super::attributes::acl;
 use super::snapshot::deleted_open_files;
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
@@ -98,9 +98,9 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// Whether the command follows the rules of `level`, which must be at least 12.
-    pub(super) fn follows(&self, level: Level) -> bool {
-        self.level >= level as u32
+    /// Whether the command follows `rules`. A replayed one may precede them, and must keep its effect.
+    pub(super) fn follows(&self, rules: Rules) -> bool {
+        self.level >= rules as u32
     }
 
     /// Returns the requesting client. Commands that use leases must have one.
@@ -130,7 +130,7 @@ impl<'a> Transaction<'a> {
         let Some(caller) = self.caller.filter(|it| !it.superuser && !self.is_replay) else {
             return Ok(());
         };
-        let has_access_rule = self.follows(Level::Applications);
+        let has_access_rule = self.follows(Rules::Applications);
         check(&ChangeCheck {
             tables: &self.set,
             caller,

@@ -125,6 +125,7 @@ impl Runner {
             stopping: parts.tasks.stopping(),
             membership: Mutex::default(),
             downloads: Mutex::default(),
+            ignored: Mutex::default(),
             inputs: sender,
             parts: parts.clone(),
         });

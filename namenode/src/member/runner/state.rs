@@ -15,6 +15,7 @@ use crate::engine::tables::WriteSet;
 use crate::member::consensus::ELECTION_TICKS;
 use crate::member::probe::{self, Event};
 use crate::member::replay::{changes_of, command_data};
+use crate::migrate;
 
 /// The total size of the entries applied between two checks for incoming messages.
 const APPLY_BYTES: Limit = Limit::new("namenode.member.apply_bytes", 64 << 10);
@@ -24,7 +25,8 @@ impl Runner {
         self.parts.store.read().applied_index().0
     }
 
-    /// Starts serving as the leader, once the first entry of this member's term is committed and applied.
+    /// Starts serving as the leader, once the first entry of this member's term is committed and applied, and the
+    /// group has the baseline feature level.
     pub(super) fn begin_term(&mut self) {
         let last = self.consensus.last_index();
         if self.term.is_some()
@@ -34,7 +36,16 @@ impl Runner {
         {
             return;
         }
-        let (term, number) = (Term::begin(self.parts.clone()), self.consensus.term());
+        if let Some(next) = migrate::baseline_membership(self.consensus.membership()) {
+            // Without a term, the entry reaches the store only once it is committed, as on a follower.
+            if self.consensus.has_room() && self.consensus.is_membership_settled() {
+                info!(level = next.feature_level, "raising the group's feature level");
+                self.consensus.propose_membership(&next);
+            }
+            return;
+        }
+        let term = Term::begin(self.parts.clone());
+        let number = self.consensus.term();
         info!(term = number, index = last, "this namenode is now the leader");
         probe::emit(|| Event::Serves { member: self.id, term: number });
         self.leading.send_replace(Some(term.driver().clone()));

@@ -8,7 +8,6 @@ use doldam_proto::wire::{self, command::Change};
 use doldam_runtime::limit::Limit;
 
 use crate::control::recovery::may_have_abandoned_blocks;
-use crate::engine::features::Level;
 use crate::engine::lease_recovery::StuckFile;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::snapshot::deleted_open_files::abandoned_block;
@@ -85,7 +84,7 @@ impl Context {
         Ok(found)
     }
 
-    /// Finds the open blocks of deleted files in snapshots, which have no lease until all namenodes are upgraded.
+    /// Finds the open blocks of deleted files in snapshots, which have no lease until they are adopted.
     async fn abandoned_blocks_on(
         &self,
         node: NodeId,
@@ -216,8 +215,6 @@ impl Context {
             });
             let (write, is_abandoned) = read.await?;
             if is_abandoned && may_have_abandoned_blocks(&self.driver) {
-                let what = "lease recovery of a deleted file";
-                self.driver.require_level(Level::SnapshotRecovery, what)?;
                 let why = "it is still searching the snapshots for open files".to_owned();
                 return Err(FsError::Unavailable { why });
             }

@@ -19,7 +19,6 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use crate::callers::{PresentedKey, User};
-use crate::engine::features::Level;
 use crate::engine::records::security;
 use crate::metrics::Method;
 use crate::rpc::entry::guard::{Invitation, Server};
@@ -248,7 +247,6 @@ service!(
 impl Context {
     /// Returns the cluster's secrets, if they include the credential key.
     async fn secrets_for_tokens(&self) -> Result<wire::Secrets, FsError> {
-        self.driver.require_level(Level::Token, "tokens")?;
         let secrets = self.gate.role.security.record(&self.driver).await?.secrets;
         let why = "the leader has not created the credential key yet".to_owned();
         secrets.filter(|it| it.credential_key.is_some()).ok_or(FsError::Unavailable { why })

@@ -16,7 +16,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 pub(in crate::rpc) use self::rounds::Rounds;
 use crate::control::recovery::adoption_batch;
-use crate::engine::features::Level;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, DeferredBlock, LeaseCursor};
@@ -55,15 +54,6 @@ impl OpenFiles {
 }
 
 impl Context {
-    /// Whether a pipeline of these datanodes may defer its flushes.
-    pub(in crate::rpc) fn may_defer(&self, nodes: &[u32]) -> Result<bool, FsError> {
-        let is_supported = self.driver.supports(Level::Deferral)?;
-        let cluster = self.cluster_state.cluster();
-        let is_live =
-            |id: &u32| cluster.node(NodeId(*id)).is_some_and(|node| node.standing().is_live());
-        Ok(is_supported && nodes.iter().all(is_live))
-    }
-
     pub(in crate::rpc) async fn deferred_block(
         &self,
         inode: InodeId,
@@ -167,7 +157,7 @@ impl Context {
         let is_below =
             |path: String| FsPath::parse(&path).is_ok_and(|path| path.starts_with(&directory));
         let (counters, _) = self.driver.peek(|tables| Ok(meta::counters(tables)?));
-        if !counters?.recovers_snapshots && self.driver.supports(Level::SnapshotRecovery)? {
+        if !counters?.recovers_snapshots {
             self.driver.propose(None, adoption_batch()).await?;
         }
         let mut next = Some(LeaseCursor::START);

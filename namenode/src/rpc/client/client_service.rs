@@ -17,7 +17,6 @@ use super::catch_up::{IfUnknown, OpenFiles};
 use crate::audit::{AuditLog, AuditPaths};
 use crate::callers::User;
 use crate::config::address::is_loopback;
-use crate::engine::features::Level;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::repair::Event;
@@ -130,12 +129,9 @@ impl Context {
         request: wire::ListRequest,
     ) -> Result<wire::ListResponse, FsError> {
         let path = view::parse_path(&request.path)?;
-        if request.with_attributes {
-            if !caller.superuser {
-                let what = "read all attributes of a directory's entries".to_owned();
-                return Err(FsError::SuperuserOnly { user: caller.user, what });
-            }
-            self.driver.require_level(Level::Applications, "mirroring")?;
+        if request.with_attributes && !caller.superuser {
+            let what = "read all attributes of a directory's entries".to_owned();
+            return Err(FsError::SuperuserOnly { user: caller.user, what });
         }
         let read = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             let mut page = read_page(tables, open, &caller, &path, &request)?;

@@ -9,7 +9,6 @@ use doldam_proto::wire::{self, Caller, ObjectName, outcome};
 
 use super::catch_up::IfUnknown;
 use crate::audit::AuditPaths;
-use crate::engine::features::Level;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
@@ -102,11 +101,10 @@ impl Context {
         request: wire::StatObjectRequest,
     ) -> Result<wire::ObjectInfo, FsError> {
         let name = path_of(request.name.as_ref())?;
-        let with_settings = request.with_settings && self.driver.supports(Level::Applications)?;
         let found = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             if name.path == name.bucket {
                 access::check(tables, &caller, Protocol::Native, Operation::Stat, &name.bucket)?;
-                return view::bucket_info(tables, &name, &caller, with_settings);
+                return view::bucket_info(tables, &name, &caller, request.with_settings);
             }
             // The key `a` is missing if `a` is a directory, whatever the permissions of that directory.
             access::check(tables, &caller, Protocol::Native, Operation::Stat, &name.path)?;

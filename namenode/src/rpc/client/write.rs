@@ -21,7 +21,6 @@ use super::tokens::token_user;
 use crate::callers::own_client_id;
 use crate::driver::RequestContext;
 use crate::engine::cluster::capacity::Writer;
-use crate::engine::features::Level;
 use crate::engine::namespace::view;
 use crate::engine::namespace::write::create::change_of;
 use crate::engine::placement::SMALL_BYTES;
@@ -135,7 +134,7 @@ impl Context {
             wire::Durability::Unspecified => wire::Durability::All,
             known => known,
         };
-        let may_complete = request.object.is_none() && self.driver.supports(Level::Applications)?;
+        let may_complete = request.object.is_none();
         Ok(wire::CreateCommand {
             path: request.path.clone(),
             replication,

@@ -29,7 +29,6 @@ use crate::control::shared_state::{ClusterState, NodeMessage};
 use crate::engine::cluster::admission::Claim;
 use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
-use crate::engine::features::Level;
 use crate::engine::records::{node_uuids, security};
 use crate::metrics::{CallOutcome, Method};
 use crate::rpc::entry::guard::Server;
@@ -187,9 +186,6 @@ impl Context {
             return Err(BadMessage::new("address", why).into());
         }
         let (name, host) = parse_name_and_host(&request)?;
-        let is_plain = name.is_empty() && host.is_empty();
-        // While older members cannot store them, only this leader knows the name and the host.
-        let is_stored = !is_plain && self.driver.supports(Level::Applications)?;
         let external = request.external_address;
         check_text("external_address", &external)?;
         if !external.is_empty() && host_of(&external).is_none() {
@@ -204,8 +200,8 @@ impl Context {
             node_uuid: uuid.to_bytes(),
             address: address.clone(),
             rack: rack.clone(),
-            name: if is_stored { name.clone() } else { String::new() },
-            host: if is_stored { host.clone() } else { String::new() },
+            name: name.clone(),
+            host: host.clone(),
         });
         let outcome = self.driver.propose(None, change).await?;
         let Some(outcome::Kind::RegisterNode(registered)) = outcome.kind else {

@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::driver::Driver;
-use crate::engine::features::Level;
 use crate::engine::namespace::erasure::adopt::unsealed;
 use crate::engine::namespace::view;
 use crate::engine::repair::erasure::inherited::{Reported, Verdict, judge};
@@ -105,13 +104,12 @@ impl Context {
             Ok((stripes, view::next_block(tables)?))
         });
         let (stripes, next) = found.await?;
-        let can_salvage = self.driver.supports(Level::Applications)?;
         let mut must_forget = false;
         for stripe in &stripes {
             let verdict = judge(stripe, &self.cluster_state.cluster(), &reported);
             match verdict {
                 Verdict::Wait => {}
-                Verdict::Salvage if can_salvage => {
+                Verdict::Salvage => {
                     let change = Some(erasure_command::Change::Salvage(stripe.id.0));
                     self.driver.propose(None, Change::Erasure(ErasureCommand { change })).await?;
                     warn!(
@@ -119,7 +117,7 @@ impl Context {
                         "a block that was being converted has lost its replicas; it is rebuilt from parity if possible"
                     );
                 }
-                Verdict::Salvage | Verdict::Forget => must_forget = true,
+                Verdict::Forget => must_forget = true,
             }
         }
         if !must_forget {

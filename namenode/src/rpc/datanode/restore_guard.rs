@@ -16,7 +16,6 @@ use doldam_proto::wire::{
 use tracing::{debug, info, warn};
 
 use crate::engine::cluster::{Node, Session};
-use crate::engine::features::Level;
 use crate::engine::namespace::view::{self, ReservedIdRanges};
 use crate::rpc::Context;
 
@@ -78,9 +77,6 @@ impl Context {
         &self,
         offer: AdoptStripe,
     ) -> Result<OfferParityResponse, FsError> {
-        // The datanode repeats its offer only after this kind of error.
-        let supported = self.driver.require_level(Level::SplitStripes, "adopting stripes");
-        supported.map_err(|error| FsError::Unavailable { why: error.to_string() })?;
         let block = offer.block_id;
         let command = ErasureCommand { change: Some(erasure_command::Change::Adopt(offer)) };
         self.driver.propose(None, Change::Erasure(command)).await?;

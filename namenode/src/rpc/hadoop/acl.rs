@@ -72,25 +72,7 @@ impl Invocation<'_> {
     }
 
     async fn change_acl(&self, path: String, change: AclChange) -> Reply<wire::Empty> {
-        let parsed = parse_path(&path)?;
-        // During an upgrade, keep accepting the changes that permission bits can express. Spark makes one to truncate
-        // a table.
-        if !self.has_acl_level()? {
-            let (status, before) =
-                self.context.read_acl(&self.caller, &parsed).await.map_err(or_not_found)?;
-            match before.changed(&change) {
-                Ok(after) if after == before => return Ok(wire::Empty {}),
-                Ok(after) if after.extension().next().is_none() => {
-                    let permission = wire::Permission {
-                        bits: status.permissions.bits() & !0o777 | after.mode_bits(),
-                    };
-                    return self
-                        .set_permission(wire::SetPermissionRequest { path, permission })
-                        .await;
-                }
-                Ok(_) | Err(_) => {}
-            }
-        }
+        parse_path(&path)?;
         let command = ChangeAclCommand { path: path.clone(), change: Some((&change).into()) };
         self.propose_common(Change::ChangeAcl(command))
             .await

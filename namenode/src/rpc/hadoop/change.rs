@@ -17,7 +17,6 @@ use super::{
     DataMover, Invocation, Refusal, Reply, common, invalid, is_missing, masked_bits, mode,
     or_not_found, parse_path,
 };
-use crate::engine::features::Level;
 use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
 use crate::rpc::client::rebuilders::CODED_LOCATIONS_MAX;
@@ -42,14 +41,14 @@ fn is_impossible(error: &FsError) -> bool {
 }
 
 impl Invocation<'_> {
-    /// Whether `path` is in the caller's Hadoop trash, and the namenodes look after that trash.
-    fn is_in_own_trash(&self, path: &FsPath) -> Result<bool, FsError> {
-        Ok(hadoop_trash_user(path) == Some(&self.caller.user) && self.has_acl_level()?)
+    /// Whether `path` is in the caller's Hadoop trash.
+    fn is_in_own_trash(&self, path: &FsPath) -> bool {
+        hadoop_trash_user(path) == Some(&self.caller.user)
     }
 
     pub(super) async fn mkdirs(&self, request: wire::MkdirsRequest) -> Reply<wire::BoolResponse> {
         let wire::MkdirsRequest { path, permission, parents, unmasked } = request;
-        let is_in_trash = self.is_in_own_trash(&parse_path(&path)?)?;
+        let is_in_trash = self.is_in_own_trash(&parse_path(&path)?);
         let permissions = Some(mode(permission));
         let masked_bits = masked_bits(permission, unmasked);
         let change =
@@ -92,7 +91,7 @@ impl Invocation<'_> {
             from: request.from,
             to: request.to,
         };
-        let change = if self.is_in_own_trash(&to)? && hadoop_trash_user(&from).is_none() {
+        let change = if self.is_in_own_trash(&to) && hadoop_trash_user(&from).is_none() {
             HadoopChange::MoveToTrash(command)
         } else {
             common(Change::Rename(command))
@@ -211,22 +210,18 @@ impl Invocation<'_> {
         if request.storage_type.is_some() {
             return Err(Refusal::unsupported(&request.path, "quotas by storage type"));
         }
-        // HDFS counts the directory itself towards its quota. Older namenodes cannot, so that amount (`own`) is
-        // subtracted for them. In a `SetPolicyCommand`, 0 clears the quota.
-        let counts_itself = self.has_acl_level()?;
-        let quota = |field, value: u64, own: u64| match value {
+        // In a `SetPolicyCommand`, 0 clears the quota.
+        let quota = |field, value: u64| match value {
             QUOTA_UNCHANGED => Ok(None),
             MINUS_ONE => Ok(Some(0)),
-            _ if value.cast_signed() <= own.cast_signed() => {
-                Err(invalid(field, format!("must be at least {}", own + 1)))
-            }
-            _ => Ok(Some(value - own)),
+            _ if value.cast_signed() <= 0 => Err(invalid(field, "must be at least 1")),
+            _ => Ok(Some(value)),
         };
         let command = SetPolicyCommand {
             path: request.path,
-            names_quota: quota("name quota", request.name_quota, u64::from(!counts_itself))?,
-            counts_itself,
-            space_quota: quota("space quota", request.space_quota, 0)?,
+            names_quota: quota("name quota", request.name_quota)?,
+            counts_itself: true, // HDFS counts the directory itself towards its quota.
+            space_quota: quota("space quota", request.space_quota)?,
             ..SetPolicyCommand::default()
         };
         match self.propose_common(Change::SetPolicy(command)).await {
@@ -277,7 +272,6 @@ impl Invocation<'_> {
         work: impl FnOnce(&'a dyn DataMover) -> BoxFuture<'a, Result<(), FsError>>,
     ) -> Reply<()> {
         let mover = self.context.mover()?;
-        self.context.driver.require_level(Level::Hadoop, "Hadoop clients")?;
         if self.was_applied().await? {
             return Ok(());
         }

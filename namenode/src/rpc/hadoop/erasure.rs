@@ -5,14 +5,12 @@
 
 use std::time::Duration;
 
-use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
 use doldam_hadoop::wire::erasure_policy::{Schema, State};
 use doldam_proto::erasure::Scheme;
 use doldam_proto::wire::{ErasurePolicy, GetErasurePolicyRequest};
 
-use super::{Invocation, Refusal, Reply, invalid, or_not_found, parse_path};
-use crate::engine::features::Level;
+use super::{Invocation, Reply, invalid, or_not_found, parse_path};
 
 /// The age at which files are converted, as with `doldam ec set`.
 const AFTER: Duration = Duration::from_hours(24);
@@ -93,9 +91,6 @@ impl Invocation<'_> {
         policy: ErasurePolicy,
     ) -> Reply<wire::Empty> {
         parse_path(&path)?;
-        // MapReduce exempts its staging directories, and goes on only after this exception.
-        let supported = self.context.driver.require_level(Level::Erasure, "erasure coding");
-        supported.map_err(|error| Refusal::of_class(class::NO_SUCH_METHOD, error))?;
         self.propose_common(self.context.policy_change(path, policy))
             .await
             .map_err(or_not_found)?;

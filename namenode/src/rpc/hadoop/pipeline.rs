@@ -15,7 +15,6 @@ use super::locations::{Position, node_ids};
 use super::tokens::Purpose;
 use super::write::block_command;
 use super::{Invocation, Refusal, Reply, invalid};
-use crate::engine::features::Level;
 use crate::engine::namespace::view::{self, WriteView};
 use crate::engine::placement::favoured::Favoured;
 use crate::rpc::client::write::placement::{BlockToPlace, check_placement_fields};
@@ -54,7 +53,6 @@ impl Invocation<'_> {
     ) -> Reply<wire::LocatedBlock> {
         let (write, state) = self.write_of(client_name, block_id).await?;
         let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
-        let allows_fan_out = state.index == 0 && self.context.driver.supports(Level::Acl)?;
         let cluster = self.context.cluster_state.cluster();
         let nodes: Vec<NodeAddress> =
             nodes.into_iter().filter_map(|node| cluster.address(node)).collect();
@@ -67,7 +65,7 @@ impl Invocation<'_> {
             lease_holder: write.client.to_bytes(),
             durability: Durability::from(write.durability).into(),
             pipeline: nodes.iter().cloned().map(Into::into).collect(),
-            allows_fan_out,
+            allows_fan_out: state.index == 0,
             ..BlockToken::default()
         };
         let wrapped = self.block_token(purpose, &token, targets.iter().copied().map(NodeId));

@@ -291,7 +291,6 @@ impl Context {
         Report { block, stage }: Report,
         defer: bool,
     ) -> Result<(), FsError> {
-        let defer = defer && self.may_defer(&block.node_ids)?;
         self.check_commits(holder, token.inode_id, [&block])?;
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =

@@ -72,10 +72,8 @@ impl Invocation<'_> {
     }
 
     async fn list_as_snapshottable(&self, path: String, allowed: bool) -> Reply<wire::Empty> {
-        if self.has_acl_level()? {
-            let change = HadoopChange::AllowSnapshot(AllowSnapshotCommand { path, allowed });
-            self.propose_once(None, change).await.map_err(or_not_found)?;
-        }
+        let change = HadoopChange::AllowSnapshot(AllowSnapshotCommand { path, allowed });
+        self.propose_once(None, change).await.map_err(or_not_found)?;
         Ok(wire::Empty {})
     }
 

@@ -27,7 +27,7 @@ use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
 use super::census;
-use crate::engine::features::{Level, is_reached};
+use crate::engine::features::{Rules, counts_entries};
 use crate::engine::namespace::access::visibility::restriction;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
@@ -179,7 +179,7 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
         let before = if txn.is_new(id) { None } else { inodes::get(txn.set.base(), id)? };
         ledger.note(txn, id, before.as_ref(), after.as_ref())?;
     }
-    if last != 0 && txn.follows(Level::Applications) {
+    if last != 0 && txn.follows(Rules::Applications) {
         ledger.note_xattrs_and_policies(txn)?;
     }
     for (directory, change) in std::mem::take(&mut ledger.direct) {
@@ -266,7 +266,7 @@ impl UsageDeltas {
     ) -> Result<(), StoreError> {
         if self.next_snapshot != 0 {
             let (was, is) = (before.and_then(DiffKey::of), after.and_then(DiffKey::of));
-            let has_new_attributes = txn.follows(Level::Applications)
+            let has_new_attributes = txn.follows(Rules::Applications)
                 && before.zip(after).is_some_and(|(was, is)| !has_same_attributes(was, is));
             if was != is || has_new_attributes {
                 self.changed.extend([was, is].into_iter().flatten().map(|shown| shown.directory));
@@ -295,8 +295,7 @@ impl UsageDeltas {
                     let account = if before.is_some() {
                         self.account(&txn.set, id)?
                     } else {
-                        // An older member of the group would not maintain the count.
-                        let entries = is_reached(&txn.set, Level::Acl)?.then_some(0);
+                        let entries = counts_entries(&txn.set)?.then_some(0);
                         self.accounts.entry(id).or_insert(Account { entries, ..Account::default() })
                     };
                     account.parent = InodeId(parent(after));

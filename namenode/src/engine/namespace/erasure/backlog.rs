@@ -12,7 +12,7 @@ use doldam_proto::wire::{InodeRecord, UpdateBacklog};
 
 use super::policy::Goal;
 use super::shape::split_bytes_min;
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::backlog::{self, Entry};
 use crate::engine::records::{blocks, crowded, inodes, stripes};
@@ -60,7 +60,7 @@ pub(in crate::engine::namespace) fn settle(txn: &mut Transaction<'_>) -> Result<
         return Ok(());
     }
     if txn.counters.backlog_version == 0 {
-        let is_due = txn.follows(Level::Applications);
+        let is_due = txn.follows(Rules::Applications);
         return if is_due && !txn.set.changes().is_empty() { begin(txn) } else { Ok(()) };
     }
     let mut changed = BTreeSet::from_iter(stripes::changed_policies(&txn.set)?);

@@ -14,7 +14,7 @@ use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{CannedAcl, Conditions, DirectoryPolicy, Done, InodeRecord, PutMarker};
 
 use super::{Target, check, check_file, invalid, lifecycle, put_attributes};
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{may_browse, may_unlink, permissions_of};
 use crate::engine::namespace::attributes::acl::acl_of;
@@ -53,7 +53,7 @@ pub(crate) fn mark_new(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
 
 /// Records that no user has chosen the mode of the directories that this command has created so far.
 pub(crate) fn mark_default_mode(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if txn.follows(Level::Applications) {
+    if txn.follows(Rules::Applications) {
         for id in txn.new_inodes() {
             let record = InodeRecord { has_default_mode: true, ..inodes::require(&txn.set, id)? };
             inodes::put(&mut txn.set, id, &record);
@@ -86,7 +86,7 @@ pub(super) fn put_marker(
     if inodes::require(&txn.set, id)?.file.is_some() {
         return Err(FsError::NotADirectory { path: path.to_string() }.into());
     }
-    if is_new && put.canned() != CannedAcl::Unspecified && txn.follows(Level::Applications) {
+    if is_new && put.canned() != CannedAcl::Unspecified && txn.follows(Rules::Applications) {
         for id in txn.new_inodes() {
             let record = with_canned(
                 &txn.set,
@@ -134,7 +134,7 @@ pub(super) fn delete(
                 return Ok(Kind::Done(Done {}));
             }
             refuse_with_snapshots(txn, id, path)?;
-            if txn.follows(Level::Applications) && is_deliberate(txn, id, &record)? {
+            if txn.follows(Rules::Applications) && is_deliberate(txn, id, &record)? {
                 let why = "it has a quota, a policy or its own permissions; delete it with `doldam rmdir`";
                 return Err(
                     FsError::NotAllowed { path: path.to_string(), why: why.to_owned() }.into()
@@ -163,7 +163,7 @@ pub(super) fn delete_bucket(
 
 /// Whether `bucket` has other entries than directories that lead only to unfinished writes.
 fn may_have_keys(txn: &Transaction<'_>, bucket: InodeId) -> Result<bool, StoreError> {
-    let mut left = if txn.follows(Level::Applications) { EXAMINED_MAX } else { 0 };
+    let mut left = if txn.follows(Rules::Applications) { EXAMINED_MAX } else { 0 };
     let mut waiting = vec![(bucket, String::new())];
     while let Some((directory, after)) = waiting.pop() {
         let Some((name, id)) = entries_after(&txn.set, directory, &after, 1)?.pop() else {
@@ -221,7 +221,7 @@ pub(super) fn prune_after_key(
     bucket: InodeId,
 ) -> Result<(), NamespaceError> {
     let mut id = parent;
-    while id != bucket && txn.follows(Level::Applications) {
+    while id != bucket && txn.follows(Rules::Applications) {
         let record = inodes::require(&txn.set, id)?;
         let above = InodeId(record.parent_id);
         if entries_after(&txn.set, id, "", 2)?.len() > usize::from(id != parent)

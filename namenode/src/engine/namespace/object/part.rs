@@ -18,7 +18,7 @@ use doldam_proto::wire::{
 
 use super::upload::{self, Found};
 use super::{Target, check_tag, invalid, pending, state};
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::move_to;
@@ -106,7 +106,7 @@ pub(super) fn create(
     let upload_inode = upload.write.id.0;
     let file = upload.write.file.clone();
     let checksum = upload.state.checksum.clone();
-    let may_skip = create.may_skip && txn.follows(Level::Applications);
+    let may_skip = create.may_skip && txn.follows(Rules::Applications);
     // The last part is the only shorter one, and it may arrive first.
     let is_longest = length > upload.state.part_bytes
         && (may_skip || place(file.block_bytes, length, 1, false).is_some());
@@ -114,7 +114,7 @@ pub(super) fn create(
         upload.state.part_bytes = length;
     }
     let (block_bytes, offset) = predict(&txn.set, &upload, create, may_skip)?;
-    let source = create.source.as_ref().filter(|_| txn.follows(Level::Applications));
+    let source = create.source.as_ref().filter(|_| txn.follows(Rules::Applications));
     if let Some(source) = source {
         let readers = readers_at(&txn.set, source)?;
         upload.state.readers =

@@ -23,7 +23,7 @@ use doldam_proto::wire::{
 };
 
 use super::{Target, check_checksum, invalid, part, pending, put_attributes, state};
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::check_permissions;
 use crate::engine::namespace::resolve::lookup;
@@ -188,7 +188,7 @@ pub(super) fn create(
         ..Upload::default()
     };
     let mut home = target.bucket;
-    if txn.follows(Level::Applications) {
+    if txn.follows(Rules::Applications) {
         state.bucket_id = target.bucket.0;
         state.canned = create.canned;
         home = home_of(&txn.set, target)?;

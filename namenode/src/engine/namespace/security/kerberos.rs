@@ -12,7 +12,7 @@ use doldam_proto::wire::{
 };
 
 use super::{invalid, refuse, users};
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{authenticators, format, security, tokens};
@@ -79,7 +79,7 @@ pub(super) fn deny(
     txn: &mut Transaction<'_>,
     record: &mut SecurityRecord,
 ) -> Result<(), NamespaceError> {
-    if !txn.follows(Level::SafeDefaults) {
+    if !txn.follows(Rules::SafeDefaults) {
         security::set_kerberos(&mut txn.set, record, None);
     } else if !record.kerberos.is_empty() {
         format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;

@@ -6,7 +6,7 @@ use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{InodeRecord, MkdirCommand, MkdirOutcome};
 
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::new_permissions;
 use crate::engine::namespace::object::directory;
@@ -98,7 +98,7 @@ fn make(
     let mut record = txn.new_record(parent, name, permissions, None)?;
     let has_only_umask =
         permissions.masked_bits() != 0 && permissions.bits() | permissions.masked_bits() == 0o777;
-    record.has_default_mode = txn.follows(Level::Applications)
+    record.has_default_mode = txn.follows(Rules::Applications)
         && (has_only_umask || permissions.mode() == Permissions::DIRECTORY);
     inodes::put(&mut txn.set, inode, &record);
     children::put(&mut txn.set, parent, name, inode);

@@ -8,7 +8,7 @@ use doldam_proto::wire::{Done, InodeRecord, NewAccess, RenameCommand};
 
 use super::delete::{is_empty, unlink};
 use super::link;
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{Place, already_exists, not_found, parse, place};
 use crate::engine::namespace::snapshot::{refuse_reserved, refuse_with_snapshots};
@@ -56,7 +56,7 @@ pub(crate) fn rename(
     if let Some(access) = &command.access
         && record.file.is_some()
         && !link::is_link(&record)
-        && txn.follows(Level::Applications)
+        && txn.follows(Rules::Applications)
     {
         let access = NewAccess {
             mode: access.mode,

@@ -15,7 +15,7 @@ use super::complete::{check_length, cuts_with, link, path_of_write};
 use super::content::{Content, Purpose, settle};
 use super::lease::{Write, find_write, require_write};
 use super::open_block::{deferred, drop_written, in_progress, newest};
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::object;
 use crate::engine::namespace::transaction::Transaction;
@@ -43,7 +43,7 @@ pub(crate) fn flush(
     let path = path_of_write(txn, &write)?;
     if !write.pending.visible {
         if command.keeps_existing
-            && txn.follows(Level::SafeDefaults)
+            && txn.follows(Rules::SafeDefaults)
             && children::get(&txn.set, InodeId(write.inode.parent_id), &write.inode.name)?.is_some()
         {
             return Err(FsError::AlreadyExists { path }.into());

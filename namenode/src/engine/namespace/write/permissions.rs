@@ -18,7 +18,7 @@ use doldam_proto::wire::{
     CannedAcl, CopySource, CreateCommand, InodeRecord, NewAccess, NewObject, Readers,
 };
 
-use crate::engine::features::Level;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::may_read;
 use crate::engine::namespace::attributes::acl::{acl_of, invalid_acl, with_acl};
@@ -46,7 +46,7 @@ pub(crate) fn requested(
     object: Option<&NewObject>,
 ) -> Result<Option<Box<NewAccess>>, NamespaceError> {
     let keeps_replaced = command.replaced_name == name;
-    if !txn.follows(Level::Applications) || !(keeps_replaced || command.replaced_name.is_empty()) {
+    if !txn.follows(Rules::Applications) || !(keeps_replaced || command.replaced_name.is_empty()) {
         return Ok(None);
     }
     let is_plain = command.permissions.is_some_and(|bits| bits | command.masked_bits == 0o666);
@@ -78,7 +78,7 @@ pub(crate) fn source_mode(
     txn: &mut Transaction<'_>,
     access: &NewAccess,
 ) -> Result<Option<u32>, StoreError> {
-    let mode = access.source_mode.filter(|_| txn.follows(Level::SafeDefaults));
+    let mode = access.source_mode.filter(|_| txn.follows(Rules::SafeDefaults));
     let mode = mode.map(|mode| mode & 0o777);
     if mode.is_some_and(|mode| mode != USUAL_SOURCE_MODE) {
         format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
@@ -92,7 +92,7 @@ pub(crate) fn of_parents(
     command: &CreateCommand,
 ) -> Result<Permissions, StoreError> {
     let umask = command.access.as_ref().and_then(|access| access.parent_umask);
-    let umask = umask.filter(|_| txn.follows(Level::SafeDefaults)).unwrap_or(USUAL_UMASK) & 0o077;
+    let umask = umask.filter(|_| txn.follows(Rules::SafeDefaults)).unwrap_or(USUAL_UMASK) & 0o077;
     if umask != USUAL_UMASK {
         format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
     }
@@ -122,7 +122,7 @@ pub(crate) fn initial(
         return Ok(record);
     };
     // A partial file is visible during its upload, and a `chmod` of its target would not reach it.
-    let is_private = command.access.is_some() && txn.follows(Level::Applications);
+    let is_private = command.access.is_some() && txn.follows(Rules::Applications);
     let allowed = if is_private { 0o700 } else { allowed | 0o700 };
     let InodeRecord { group, acl, .. } = replaced;
     Ok(InodeRecord { permissions: Some(bits & allowed), group, acl, ..record })

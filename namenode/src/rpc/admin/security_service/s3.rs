@@ -14,7 +14,6 @@ use tonic::{Extensions, Request, Response, Status};
 
 use super::{invalid, no_state};
 use crate::callers::{PresentedKey, User};
-use crate::engine::features::Level;
 use crate::engine::namespace::object::{self, settings};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
@@ -36,7 +35,6 @@ enum SignIn {
 
 impl Context {
     pub(super) async fn credential_key(&self) -> Result<doldam_proto::security::Secret, FsError> {
-        self.driver.require_level(Level::Object, "S3")?;
         let secrets = self.secrets_for_tokens().await?;
         Ok(authority::credential_key(&self.gate.role.security.keyring, &secrets)?
             .expect("the secrets include it"))
@@ -48,7 +46,6 @@ impl Context {
         key: PresentedKey,
         request: &wire::S3KeyRequest,
     ) -> Result<wire::S3KeyResponse, FsError> {
-        self.driver.require_level(Level::Object, "S3")?;
         let signer = self.signer_for(&key, &self.secrets_for_tokens().await?)?;
         let hash = key.hash.as_bytes();
         let id = S3KeyId::new(key.user, std::array::from_fn(|index| hash[index]));
@@ -60,7 +57,6 @@ impl Context {
                 ..response
             });
         }
-        self.driver.require_level(Level::Applications, "S3")?;
         if !(1..=super::TOKEN_LIFETIME_MAX.as_millis() as u64).contains(&request.lifetime_ms) {
             return Err(invalid("lifetime", "must be from 1ms to 366d"));
         }

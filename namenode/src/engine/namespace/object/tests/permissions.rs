@@ -7,7 +7,7 @@ use doldam_proto::wire::{
 };
 
 use super::*;
-use crate::engine::features::{FEATURE_LEVEL, Level};
+use crate::engine::features::{FEATURE_LEVEL, Rules};
 use crate::engine::namespace::access::tests::chown;
 use crate::engine::records::format;
 
@@ -109,7 +109,7 @@ fn a_replacement_from_an_old_journal_keeps_its_old_effect() {
 #[test]
 fn the_mode_of_a_local_source_is_ignored_until_all_members_know_it() {
     let mut world = team();
-    world.level = Level::Kerberos as u32;
+    world.level = Rules::Applications as u32;
     let upload = NewAccess { source_mode: Some(0o600), ..plain() };
     assert_eq!(written(world, "old", upload, vec![]), "ann:team 664");
 }

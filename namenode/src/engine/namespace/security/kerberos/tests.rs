@@ -93,7 +93,7 @@ fn kerberos_needs_hadoop_tokens_and_tokens_need_kerberos() {
 
 #[test]
 fn a_denial_keeps_the_settings_except_in_an_older_journal() {
-    for (level, keeps) in [(Level::Applications, false), (Level::SafeDefaults, true)] {
+    for (level, keeps) in [(Rules::Applications, false), (Rules::SafeDefaults, true)] {
         let mut world = kerberized();
         world.run(wire::Command { level: level as u32, ..command(Change::Deny(true)) }).unwrap();
         assert!(!security::allows_kerberos(&world.tables).unwrap());
