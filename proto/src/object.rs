@@ -5,7 +5,6 @@
 
 use crate::FsError;
 use crate::digest::hex;
-use crate::id::Generation;
 use crate::path::FsPath;
 use crate::wire::{ContentTag, ObjectName, Part};
 
@@ -94,18 +93,6 @@ pub fn no_such_upload() -> FsError {
 /// Returns the error for a part that was replaced or discarded while its upload was being completed.
 pub fn replaced_part() -> FsError {
     FsError::FileChanged { path: "part of a multipart upload".to_owned() }
-}
-
-/// Adds the length of a head's padding to its generation stamp. A gateway of release 0.1.1 passes the stamp on to the
-/// datanodes, but no new field (decision 52).
-pub fn with_padding(generation: Generation, padding: u64) -> Generation {
-    Generation(generation.0 | (1 << 63) | (padding << 32))
-}
-
-/// Reverses [`with_padding`]. Returns `None` for an ordinary generation stamp.
-pub fn split_padding(generation: Generation) -> Option<(Generation, u64)> {
-    let stamp = generation.0.checked_sub(1 << 63)?;
-    Some((Generation(stamp & u64::from(u32::MAX)), stamp >> 32))
 }
 
 #[cfg(test)]

@@ -25,9 +25,6 @@ use super::{Cluster, Liveness, Node, Transition, Uptime};
 const REFUSALS_MAX: usize = 1024;
 /// How long a refusal is remembered after the last attempt. Datanodes retry at least every two seconds.
 const REFUSAL_KEPT: Duration = Duration::from_secs(15);
-/// How long a refusal is remembered for an older release's datanode from another cluster, which exits instead of
-/// retrying.
-const FINAL_REFUSAL_KEPT: Duration = Duration::from_mins(10);
 /// After a failover, the last datanodes are expected for `rejoin_wait` divided by this number.
 const STRAGGLER_DIVISOR: u32 = 5;
 
@@ -38,7 +35,7 @@ pub struct Claim {
     pub address: String,
     /// The datanode UUID stored in the process's data directories.
     pub uuid: NodeUuid,
-    /// A random number drawn when the process started; 0 from older datanodes.
+    /// A random number drawn when the process started.
     pub incarnation: u64,
 }
 
@@ -196,12 +193,7 @@ impl Cluster {
     }
 
     pub(super) fn expire_refusals(&mut self, now: Uptime) {
-        self.refusals.retain(|claim, refusal| {
-            let has_exited =
-                claim.incarnation == 0 && matches!(refusal.conflict, Conflict::ForeignCluster(_));
-            let kept = if has_exited { FINAL_REFUSAL_KEPT } else { REFUSAL_KEPT };
-            now.saturating_sub(refusal.last_at) < kept
-        });
+        self.refusals.retain(|_, refusal| now.saturating_sub(refusal.last_at) < REFUSAL_KEPT);
     }
 
     fn conflict(&self, now: Uptime, claim: &Claim) -> Option<Conflict> {
@@ -234,11 +226,10 @@ impl Cluster {
         let incumbent = |id| self.node(id).filter(|node| !node.forgotten);
         refusal.confirmed_at.is_some()
             && match refusal.conflict {
-                // A duplicate at another address stays refused until its process restarts. This needs an incarnation,
-                // or the restart cannot be detected. At the same address, the process may be a legitimate successor.
+                // A duplicate at another address stays refused until its process restarts. At the same address, the
+                // process may be a legitimate successor.
                 Conflict::DuplicateIdentity(id) => incumbent(id).is_some_and(|node| {
-                    node.standing.is_present()
-                        || (claim.incarnation != 0 && node.identity.address != claim.address)
+                    node.standing.is_present() || node.identity.address != claim.address
                 }),
                 Conflict::AddressInUse(id) => incumbent(id).is_some_and(|node| {
                     node.standing.is_present() && node.identity.address == claim.address

@@ -39,9 +39,7 @@ pub(crate) use keys::keys;
 pub use nodes::{
     Decision, Node, blocks_of_node, bucket, bucket_sums, node, node_by_uuid, nodes, replica_sum,
 };
-pub(crate) use objects::{
-    bucket_info, explain_missing, has_uploads, locate_part, object, pad_head, parts,
-};
+pub(crate) use objects::{bucket_info, explain_missing, has_uploads, locate_part, object, parts};
 pub use open_blocks::{
     LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::id::NodeId;
-use doldam_proto::wire::{self, DiskResult, VolumeMode, order};
+use doldam_proto::wire::{self, DiskResult, order};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -54,12 +54,6 @@ impl Context {
         let node = find(&self.cluster_state.cluster(), &node)?.clone();
         let address = node.to_address();
         let refuse = |why| FsError::NotAllowed { path: format!("{path} on {address}"), why };
-        if node.load.volumes.iter().any(|volume| volume.mode() == VolumeMode::Unspecified) {
-            let version = &node.version;
-            return Err(refuse(format!(
-                "release {version} cannot change its disks while it runs; upgrade the datanode"
-            )));
-        }
         let (order_id, result) = self.disk_orders.begin(address.id);
         let kind = Some(order::Kind::Disk(wire::DiskOrder { path: path.clone(), drain }));
         let order =

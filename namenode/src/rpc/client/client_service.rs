@@ -14,6 +14,8 @@ use doldam_proto::wire::{self, Caller, outcome};
 use tonic::{Request, Response, Status};
 
 use super::catch_up::{IfUnknown, OpenFiles};
+use super::require_capability;
+use super::subtree::lacks_summary;
 use crate::audit::{AuditLog, AuditPaths};
 use crate::callers::User;
 use crate::config::address::is_loopback;
@@ -84,11 +86,10 @@ impl Context {
         });
         let mut entry = entry.await?;
         let status = &mut entry.status;
-        if request.summarize && status.is_dir() && status.below.is_none() {
+        if request.summarize && lacks_summary(status) {
             status.below = Some(Box::pin(self.summarize(&caller, &path)).await?);
-        } else if !request.summary_optional {
-            self.add_summaries(&caller, None, [status]).await?;
         }
+        require_capability(request.summary_optional || !lacks_summary(status))?;
         Ok(wire::StatResponse { status: Some(entry.into()) })
     }
 
@@ -115,10 +116,7 @@ impl Context {
             });
             found.extend(read.await?);
         }
-        if !request.summary_optional {
-            let statuses: Vec<_> = found.iter_mut().flatten().collect();
-            self.add_summaries(&caller, None, statuses).await?;
-        }
+        require_capability(request.summary_optional || !found.iter().flatten().any(lacks_summary))?;
         let entry = |status: Option<FileStatus>| wire::StatEntry { status: status.map(Into::into) };
         Ok(wire::StatBatchResponse { entries: found.into_iter().map(entry).collect() })
     }
@@ -148,11 +146,9 @@ impl Context {
             }
             Ok((entries, page.more, page.inode.0, is_plain, attributes))
         });
-        let (mut entries, more, inode_id, has_no_user_xattrs, attributes) = read.await?;
-        if !request.summary_optional {
-            let statuses: Vec<_> = entries.iter_mut().map(|entry| &mut entry.status).collect();
-            self.add_summaries(&caller, Some(&request.path), statuses).await?;
-        }
+        let (entries, more, inode_id, has_no_user_xattrs, attributes) = read.await?;
+        let mut statuses = entries.iter().map(|entry| &entry.status);
+        require_capability(request.summary_optional || !statuses.any(lacks_summary))?;
         Ok(wire::ListResponse {
             entries: entries.into_iter().map(Into::into).collect(),
             more,

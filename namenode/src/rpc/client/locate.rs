@@ -8,6 +8,7 @@ use doldam_proto::{FsError, wire};
 
 use super::catch_up::IfUnknown;
 use super::rebuilders::{add_rebuilders, pieces};
+use super::require_capability;
 use super::tokens::token_user;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
@@ -37,11 +38,8 @@ impl Context {
             (!request.bucket.is_empty()).then(|| view::parse_path(&request.bucket)).transpose()?;
         let located = self.read_current(IfUnknown::Fail, |tables, open| {
             if request.of_part {
-                let mut located = view::locate_part(tables, &caller, expected, offset, max)?;
-                // Clients understand pieces and heads from the same release on.
-                if !request.with_pieces {
-                    view::pad_head(&mut located);
-                }
+                require_capability(request.with_pieces)?;
+                let located = view::locate_part(tables, &caller, expected, offset, max)?;
                 return Ok((located, None, false));
             }
             if expected.0 != 0 && path == FsPath::of_inode(expected) {

@@ -8,6 +8,7 @@ use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::{self, Caller, ObjectName, outcome};
 
 use super::catch_up::IfUnknown;
+use super::require_capability;
 use crate::audit::AuditPaths;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
@@ -159,6 +160,7 @@ impl Context {
         caller: Caller,
         request: wire::ListPartsRequest,
     ) -> Result<wire::ListPartsResponse, FsError> {
+        require_capability(request.with_heads)?;
         let bucket = path_of(request.name.as_ref())?.bucket;
         let page = self.driver.read(|tables| {
             access::check(tables, &caller, Protocol::Native, Operation::Stat, &bucket)?;

@@ -14,8 +14,11 @@ use crate::rpc::Context;
 
 /// The number of entries that a content summary reads per acquisition of the namespace lock.
 const SUMMARY_PAGE: u32 = 64;
-/// The number of pages that one call reads for summaries that its client did not request.
-const UNREQUESTED_PAGES: usize = 4096;
+
+/// Whether `status` is that of a directory, and has no content summary.
+pub(super) fn lacks_summary(status: &FileStatus) -> bool {
+    status.is_dir() && status.below.is_none()
+}
 
 impl Context {
     /// Returns the content summary of `path`, which is empty for a file. Fails with `AccessDenied` if an authenticated
@@ -25,72 +28,26 @@ impl Context {
         caller: &Caller,
         path: &FsPath,
     ) -> Result<DirectoryTotals, FsError> {
-        self.traverse(caller, path, &mut std::iter::repeat(())).await
-    }
-
-    /// Adds the withheld summaries that `caller` may see, for a client of release a0d672ed, which expects one in every
-    /// directory's status. The `statuses` have names relative to `parent`, or absolute paths. The work is limited, so
-    /// that a listing does not time out.
-    pub(super) async fn add_summaries(
-        &self,
-        caller: &Caller,
-        parent: Option<&str>,
-        statuses: impl IntoIterator<Item = &mut FileStatus>,
-    ) -> Result<(), FsError> {
-        let mut pages = std::iter::repeat_n((), UNREQUESTED_PAGES);
-        for status in statuses {
-            if !status.is_dir() || status.below.is_some() {
-                continue;
-            }
-            let path = match parent {
-                Some(parent) => view::parse_path(&format!("{parent}/{}", status.path))?,
-                None => view::parse_path(&status.path)?,
-            };
-            status.below = match Box::pin(self.traverse(caller, &path, &mut pages)).await {
-                Ok(totals) => Some(totals),
-                Err(
-                    FsError::AccessDenied { .. }
-                    | FsError::NotAllowed { .. }
-                    | FsError::NotFound { .. },
-                ) => None,
-                Err(error) => return Err(error),
-            };
-        }
-        Ok(())
-    }
-
-    /// Computes a summary, and takes one item from `pages` for each read.
-    async fn traverse(
-        &self,
-        caller: &Caller,
-        path: &FsPath,
-        pages: &mut impl Iterator<Item = ()>,
-    ) -> Result<DirectoryTotals, FsError> {
         // The directories being traversed, each with the name after which its listing continues.
         let mut levels = vec![(path.clone(), String::new())];
         let mut totals = None;
         while let Some((directory, after)) = levels.last_mut() {
-            if pages.next().is_none() {
-                let why = "the tree is too large to summarize in this call".to_owned();
-                return Err(FsError::NotAllowed { path: path.to_string(), why });
-            }
             let visit = |tables: &dyn Tables| {
                 access::check(tables, caller, Protocol::Native, Operation::Summarize, directory)?;
                 let seen = view::stat_for(tables, caller, directory)?;
                 if totals.is_none() {
                     let status = view::stat(tables, directory)?;
-                    if status.is_dir() && status.below.is_none() {
+                    if lacks_summary(&status) {
                         let why = "specify one of these snapshots".to_owned();
                         return Err(FsError::NotAllowed { path: status.path, why }.into());
                     }
                     totals = Some(status.below.unwrap_or_default());
                 }
-                if !seen.is_dir() || seen.below.is_some() {
+                if !lacks_summary(&seen) {
                     return Ok(None);
                 }
                 let page = view::list_for(tables, caller, directory, after, SUMMARY_PAGE)?;
-                let withheld =
-                    page.entries.iter().find(|entry| entry.is_dir() && entry.below.is_none());
+                let withheld = page.entries.iter().find(|entry| lacks_summary(entry));
                 let last = page.entries.last().filter(|_| page.more);
                 Ok(withheld.or(last).map(|next| (next.path.clone(), withheld.is_some())))
             };

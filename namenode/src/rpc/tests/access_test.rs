@@ -67,3 +67,27 @@ async fn a_call_runs_as_its_user_and_is_recorded_in_the_audit_log() {
     assert_eq!(lines[0]["paths"], serde_json::json!(["/ann"]));
     assert!(lines[0]["client"].as_str().unwrap().starts_with("127.0.0.1:"), "{log}");
 }
+
+#[tokio::test]
+async fn a_client_that_would_misread_a_response_is_told_to_upgrade() {
+    let server = Server::start().await;
+    let mut client = server.client();
+    let request = Some(server.request(1));
+    let snapshot =
+        wire::CreateSnapshotRequest { request, path: "/".to_owned(), name: "s".to_owned() };
+    answer(client.create_snapshot(snapshot).await).unwrap();
+    let stat = wire::StatRequest { path: "/.snapshot".to_owned(), ..Default::default() };
+    let capable = wire::StatRequest { summary_optional: true, ..stat.clone() };
+    answer(client.stat(capable).await).unwrap();
+    let batch = wire::StatBatchRequest { paths: vec![stat.path.clone()], ..Default::default() };
+    let part = wire::LocateRequest { path: "/f".to_owned(), of_part: true, ..Default::default() };
+    for refusal in [
+        answer(client.stat(stat).await).unwrap_err(),
+        answer(client.stat_batch(batch).await).unwrap_err(),
+        answer(client.locate(part).await).unwrap_err(),
+        answer(client.list_parts(wire::ListPartsRequest::default()).await).unwrap_err(),
+    ] {
+        assert!(refusal.to_string().contains("too old for this call; upgrade it"), "{refusal}");
+    }
+    server.stop().await;
+}

@@ -161,8 +161,6 @@ fn refusals_are_bounded_and_expire() {
     }
     assert_eq!(cluster.refused().count(), REFUSALS_MAX);
     cluster.tick(REFUSAL_KEPT);
-    assert_eq!(cluster.refused().count(), 1, "an older datanode has exited and cannot retry");
-    cluster.tick(FINAL_REFUSAL_KEPT);
     assert_eq!(cluster.refused().count(), 0);
 }
 

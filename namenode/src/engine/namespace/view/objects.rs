@@ -5,7 +5,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX};
 use doldam_proto::object::{
     EMPTY_ETAG, HEADERS_XATTR, ObjectPath, PARTS_XATTR, TAGS_XATTR, etag, part_offset,
-    replaced_part, with_padding,
+    replaced_part,
 };
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
@@ -152,9 +152,6 @@ pub(crate) fn parts(
             modified_ms: write.inode.modified_ms,
         }));
     }
-    if !request.with_heads {
-        parts.iter_mut().for_each(fold_offset);
-    }
     let attributes = Some(attributes(tables, upload.write.id, &upload.write.inode, false)?);
     Ok(ListPartsResponse {
         upload: Some(upload_status(upload)),
@@ -162,26 +159,6 @@ pub(crate) fn parts(
         parts,
         more: ids.len() > max,
     })
-}
-
-/// Makes `first_block * block_bytes` the offset of a part with a head, as release 0.1.1 assumes. No object has such a
-/// block size, so the client copies the part.
-fn fold_offset(status: &mut PartStatus) {
-    if let Some(part) = status.part.as_mut().filter(|part| part.skipped_bytes() > 0) {
-        status.block_bytes = part_offset(part, status.block_bytes);
-        part.first_block = 1;
-        part.skipped_bytes = None;
-    }
-}
-
-/// Extends the head of a located part back to the block boundary, as release 0.1.1 requires.
-pub(crate) fn pad_head(part: &mut Located) {
-    let Some(head) = part.blocks.first_mut() else { return };
-    let padded = part.status.length.saturating_sub(head.offset).min(head.block_bytes);
-    if head.length < padded {
-        head.generation = with_padding(head.generation, padded - head.length);
-        head.length = padded;
-    }
 }
 
 /// Like [`locate`](super::locate), for the part `id` of one of the caller's uploads. The part appears as a file whose

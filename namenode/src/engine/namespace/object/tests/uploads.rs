@@ -216,30 +216,3 @@ fn a_short_part_is_placed_once_another_has_stated_its_length() {
     let last = list(&world).parts.pop().unwrap().part.unwrap();
     assert_eq!((last.first_block, last.skipped_bytes), (2, Some(14)));
 }
-
-#[test]
-fn an_older_gateway_sees_true_offsets_and_padded_heads() {
-    let mut world = bucket();
-    let id = upload(&mut world, "d/k");
-    unaligned_part(&mut world, &id, 1, &[BLOCK, 7]);
-    unaligned_part(&mut world, &id, 2, &[BLOCK - 7, 14]);
-    unaligned_part(&mut world, &id, 3, &[5]);
-    let name = Some(ObjectName { bucket: "/b".to_owned(), key: "d/k".to_owned() });
-    let request = ListPartsRequest { name, upload_id: id, ..ListPartsRequest::default() };
-    let admin = Caller { superuser: true, ..caller("root", &[]) };
-    let parts = view::parts(&world.tables, &admin, &request).unwrap().parts;
-    let starts =
-        parts.iter().map(|it| u64::from(it.part.as_ref().unwrap().first_block) * it.block_bytes);
-    assert_eq!(starts.collect::<Vec<_>>(), [0, BLOCK + 7, 2 * BLOCK + 14]);
-
-    let blocks = |index: usize, offset: u64| -> Vec<(u64, u64)> {
-        let inode = doldam_proto::id::InodeId(parts[index].inode_id);
-        let mut located = view::locate_part(&world.tables, &admin, inode, offset, 0).unwrap();
-        view::pad_head(&mut located);
-        located.blocks.iter().map(|block| (block.length, block.generation.0)).collect()
-    };
-    assert_eq!(blocks(0, 0), [(BLOCK, 1), (7, 1)]);
-    assert_eq!(blocks(1, 0), [(BLOCK, 0x8000_0007_0000_0001), (14, 1)]);
-    assert_eq!(blocks(1, 2 * BLOCK), [(14, 1)], "a tail is not padded");
-    assert_eq!(blocks(2, 0), [(19, 0x8000_000e_0000_0001)]);
-}
