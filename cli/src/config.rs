@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use doldam_client::Durability;
 use doldam_datanode::DatanodeConfig;
-use doldam_namenode::{NamenodeConfig, NamenodeOptions};
+use doldam_namenode::NamenodeConfig;
 use doldam_runtime::config::{ByteSize, CONFIG_VARIABLE, ConfigError, find_config, load_toml_with};
 use serde::Deserialize;
 
@@ -43,8 +43,6 @@ pub(crate) struct ConfigFile {
     pub(crate) client: ClientSection,
     /// Settings of `doldam namenode` and `doldam local`.
     pub(crate) namenode: NamenodeConfig,
-    /// The newer settings in `[namenode]`, which [`normalize`] moves here.
-    pub(crate) namenode_options: NamenodeOptions,
     /// Whether `[namenode]` has `cache_bytes`, even with the default value.
     #[serde(skip)]
     pub(crate) sets_cache_bytes: bool,

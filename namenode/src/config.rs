@@ -1,42 +1,21 @@
 //! The namenode's settings. They are read from a file, the environment and flags, and validated once.
 
 pub(crate) mod address;
+mod check;
+mod derived;
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use doldam_proto::account::check_account;
-use doldam_proto::block::BlockBytes;
-use doldam_proto::limits::{
-    BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, LEASE_HARD, LEASE_SOFT,
-    REPLICATION_DEFAULT, REPLICATION_MAX,
-};
-use doldam_proto::security::{JoinToken, check_host_names};
-use doldam_runtime::address::namenode_address;
-use doldam_runtime::backups::KEEP_MAX;
+use doldam_proto::limits::{BLOCK_BYTES_DEFAULT, LEASE_HARD, LEASE_SOFT, REPLICATION_DEFAULT};
+use doldam_proto::security::JoinToken;
 use doldam_runtime::config::{ByteSize, HumanDuration};
-use doldam_runtime::limit::Limit;
 use serde::{Deserialize, Serialize};
 
-use self::address::is_connectable;
 use crate::driver::ScrubOptions;
-use crate::engine::cluster::LivenessLimits;
-use crate::engine::cluster::block_report::{RECONCILE_EVERY, RECONCILE_PAUSE};
-use crate::engine::formation::Roster;
-use crate::engine::repair::RepairLimits;
-use crate::engine::repair::copy::budget::BudgetLimits;
-use crate::engine::repair::policy::pause::PauseLimits;
+use crate::engine::cluster::block_report::RECONCILE_EVERY;
 use crate::journal::JournalOptions;
-
-/// The allowed sizes of a journal segment. The minimum must hold the largest record. Simulations use a lower minimum,
-/// because they have only small records and must fill segments within seconds.
-const JOURNAL_SEGMENT_BYTES: RangeInclusive<u64> =
-    (if cfg!(feature = "simulation") { 16 << 10 } else { 5 << 20 })..=1 << 30;
-
-const ELECTION_TIMEOUT: RangeInclusive<Duration> =
-    Duration::from_millis(100)..=Duration::from_mins(1);
 
 /// Settings of a namenode. Omitted settings take their value from [`default`](Self::default).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,8 +39,8 @@ pub struct NamenodeConfig {
     /// the same list, which includes themselves, the first creates the cluster once all are running and empty.
     pub join: Vec<String>,
     /// Time without a leader after which a member starts an election, from 100ms to 1m. Each member waits up to twice
-    /// as long, at random. Use the same value on all members. See also `stall_allowance`.
-    pub election_timeout: HumanDuration,
+    /// as long, at random. Use the same value on all members. Default: `"600ms"`. See also `stall_allowance`.
+    pub election_timeout: Option<HumanDuration>,
     /// Most disk space that a member uses for old log entries that another member still lacks. A member that is further
     /// behind catches up from a snapshot. Until it has, the log may also use half of the remaining free space.
     pub raft_log_bytes: ByteSize,
@@ -78,9 +57,9 @@ pub struct NamenodeConfig {
     /// Time without a heartbeat after which a datanode is suspect (stale in HDFS): it gets no new blocks and is read
     /// last.
     pub suspect_after: HumanDuration,
-    /// Time without a heartbeat after which a datanode is dead and its blocks are re-replicated. See also
-    /// `reboot_wait`.
-    pub dead_after: HumanDuration,
+    /// Time without a heartbeat after which a datanode is dead and its blocks are re-replicated. Default: `"30s"`.
+    /// See also `reboot_wait`.
+    pub dead_after: Option<HumanDuration>,
     /// Time after a start during which writes wait for known datanodes to register again, if they need them; 0 turns
     /// this off. Keep it above 2 s, the longest retry interval of a datanode, and below the timeout of clients.
     pub rejoin_wait: HumanDuration,
@@ -131,7 +110,8 @@ pub struct NamenodeConfig {
     /// Cluster-wide bandwidth limit for re-replication; 0 means unlimited.
     pub repair_bytes_per_sec: ByteSize,
     /// Cluster-wide bandwidth limit for `admin balance`; 0 means unlimited. Its `--bandwidth` overrides it.
-    pub balance_bytes_per_sec: ByteSize,
+    /// Default: `"64MiB"`.
+    pub balance_bytes_per_sec: Option<ByteSize>,
     /// Number of live replicas that a block needs on other datanodes while one of its datanodes is in maintenance.
     pub maintenance_live_replicas: usize,
     /// Pause re-replication if more than this percentage of the datanodes, and at least `repair_pause_nodes`, go
@@ -180,9 +160,55 @@ pub struct NamenodeConfig {
     pub https_certificate: Option<PathBuf>,
     /// PEM file with the private key of `https_certificate`.
     pub https_key: Option<PathBuf>,
+    /// Whether users also have the groups that the namenode's operating system reports for them, for example from LDAP
+    /// through SSSD. It needs the programs `id` and `getent`.
+    pub system_groups: bool,
+    /// How long the operating system's groups of a user are cached. An unknown user is looked up again after at most
+    /// 30 s.
+    pub system_groups_cache: HumanDuration,
+    /// How long after its start an unfinished S3 multipart upload is aborted, counted while a namenode runs. 0 keeps
+    /// uploads forever.
+    pub upload_keep: HumanDuration,
+    /// The pause between two sweeps for the files and uploads that lifecycle rules let expire. 0 turns sweeps off.
+    pub lifecycle_interval: HumanDuration,
+    /// Whether `hadoop fs -rm` moves entries to the trash. If false, it deletes them permanently, unless the client
+    /// sets `fs.trash.interval`.
+    pub hadoop_trash: bool,
+    /// The keytab for Kerberos logins, with the keys of this namenode's principal, and of `HTTP/HOST` for each host
+    /// that serves HTTPS. It is read again every 5 s, and on SIGHUP.
+    pub kerberos_keytab: Option<PathBuf>,
+    /// This namenode's principal for Hadoop RPC, such as `nn/_HOST@EXAMPLE.COM`. By default, it is the keytab's only
+    /// principal besides those for HTTP, or else the one with the advertised host.
+    pub kerberos_principal: Option<String>,
+    /// Whether datanodes that delay writes are reported, and get few new blocks.
+    pub avoid_slow_datanodes: bool,
+    /// Multiple of the median free space above which a datanode attracts no further writes; 0 means unlimited.
+    pub placement_weight_cap: u32,
+    /// Longest time without a heartbeat before a dead datanode's blocks are re-replicated, if they survive another
+    /// failure; 0 turns this wait off. Default: `"10m"`, or 0 if `dead_after` is set.
+    pub reboot_wait: Option<HumanDuration>,
+    /// Data on a datanode from which the whole `reboot_wait` applies. With less, the wait is proportionally shorter.
+    pub reboot_wait_bytes: ByteSize,
+    /// Percentage points by which a datanode's utilization may differ from the cluster's before the balancer starts by
+    /// itself; 0 turns automatic balancing off.
+    pub auto_balance_threshold: u32,
+    /// Bytes per second that automatic balancing moves to or from each datanode; 0 means unlimited.
+    pub auto_balance_bytes_per_node: ByteSize,
+    /// Cluster-wide bandwidth limit for automatic balancing; 0 means unlimited. Default: `balance_bytes_per_sec` if
+    /// that is set, and otherwise 0.
+    pub auto_balance_bytes_per_sec: Option<ByteSize>,
+    /// Most stripes that are converted at a time, at least 16. Above 16, each needs four datanodes.
+    pub erasure_conversions_max: usize,
+    /// How long a silent leader keeps its role while its connections are open, up to 1m; 0 leaves that to
+    /// `election_timeout`. Default: 1 s per 200 datanodes and at most 5 s, or 0 if `election_timeout` is set.
+    pub stall_allowance: Option<HumanDuration>,
     /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
     #[serde(skip)]
     pub join_token: Option<JoinToken>,
+    /// Whether a namenode without a `join_token` waits for one in `join_token_file`, which it otherwise ignores. A
+    /// namenode that is in its own `join` list always does.
+    #[serde(skip)]
+    pub wait_for_join_token: bool,
     /// Whether a lone namenode without its cluster key replaces the CA and revokes all credentials.
     #[serde(skip)]
     pub reset_security: bool,
@@ -203,6 +229,7 @@ pub enum SecureMode {
 }
 
 impl Default for NamenodeConfig {
+    #[expect(clippy::too_many_lines, reason = "one line for each setting")]
     fn default() -> Self {
         Self {
             dir: PathBuf::from("doldam-namenode"),
@@ -211,14 +238,14 @@ impl Default for NamenodeConfig {
             advertise: None,
             advertise_external: None,
             join: Vec::new(),
-            election_timeout: HumanDuration(Duration::from_millis(600)),
+            election_timeout: None,
             raft_log_bytes: ByteSize(2 << 30),
             http: None,
             http_read_only: false,
             metrics_listen: None,
             heartbeat: HumanDuration(Duration::from_secs(1)),
             suspect_after: HumanDuration(Duration::from_secs(3)),
-            dead_after: HumanDuration(Duration::from_secs(30)),
+            dead_after: None,
             rejoin_wait: HumanDuration(Duration::from_secs(4)),
             block_report_interval: HumanDuration(RECONCILE_EVERY),
             lease_soft: HumanDuration(LEASE_SOFT),
@@ -241,7 +268,7 @@ impl Default for NamenodeConfig {
             repair_copy_timeout: HumanDuration(Duration::from_secs(30)),
             repair_rate_min: ByteSize(4 << 20),
             repair_bytes_per_sec: ByteSize(0),
-            balance_bytes_per_sec: ByteSize(64 << 20),
+            balance_bytes_per_sec: None,
             maintenance_live_replicas: 1,
             repair_pause_percent: 50,
             repair_pause_nodes: 3,
@@ -264,15 +291,29 @@ impl Default for NamenodeConfig {
             http_names: Vec::new(),
             https_certificate: None,
             https_key: None,
+            system_groups: false,
+            hadoop_trash: true,
+            kerberos_keytab: None,
+            kerberos_principal: None,
+            avoid_slow_datanodes: true,
+            placement_weight_cap: 2,
+            reboot_wait: None,
+            reboot_wait_bytes: ByteSize(100 << 30),
+            auto_balance_threshold: 10,
+            auto_balance_bytes_per_node: ByteSize(64 << 20),
+            auto_balance_bytes_per_sec: None,
+            erasure_conversions_max: 256,
+            stall_allowance: None,
+            wait_for_join_token: false,
+            system_groups_cache: HumanDuration(Duration::from_mins(5)),
+            upload_keep: HumanDuration(Duration::from_hours(7 * 24)),
+            lifecycle_interval: HumanDuration(Duration::from_hours(1)),
             join_token: None,
             reset_security: false,
             is_new_cluster: false,
         }
     }
 }
-
-/// Maximum number of blocks that the repair planner tracks. Each takes about 100 bytes of memory.
-const REPAIR_TRACKED_MAX: Limit = Limit::new("namenode.repair_queue", 200_000);
 
 /// The error for an invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -282,248 +323,4 @@ pub struct BadSetting {
     pub setting: &'static str,
     /// Why the setting is invalid, including its value and the limit that it violates.
     pub why: String,
-}
-
-impl NamenodeConfig {
-    /// Validates each setting and the constraints between settings.
-    ///
-    /// # Errors
-    /// Returns the first invalid setting.
-    pub fn check(&self) -> Result<(), BadSetting> {
-        let refuse = |setting, why| Err(BadSetting { setting, why });
-        if self.heartbeat.0.is_zero() {
-            return refuse("heartbeat", "must not be 0".to_owned());
-        }
-        let ordered = [
-            ("suspect_after", self.suspect_after, "heartbeat", self.heartbeat),
-            ("dead_after", self.dead_after, "suspect_after", self.suspect_after),
-            ("lease_hard", self.lease_hard, "lease_soft", self.lease_soft),
-        ];
-        for (setting, longer, other, shorter) in ordered {
-            if longer.0 <= shorter.0 {
-                return refuse(
-                    setting,
-                    format!("{longer} must be greater than {other}, {shorter}"),
-                );
-            }
-        }
-        if self.block_report_interval.0 < RECONCILE_PAUSE {
-            let (interval, min) = (self.block_report_interval, HumanDuration(RECONCILE_PAUSE));
-            return refuse("block_report_interval", format!("{interval} is less than {min}"));
-        }
-        if self.lease_soft.0.is_zero() {
-            return refuse("lease_soft", "must not be 0".to_owned());
-        }
-        if !(1..=REPLICATION_MAX).contains(&self.default_replication) {
-            let why =
-                format!("{} is not between 1 and {REPLICATION_MAX}", self.default_replication);
-            return refuse("default_replication", why);
-        }
-        let default = self.default_replication;
-        if let Some(min) = self.min_replication.filter(|min| !(1..=default).contains(min)) {
-            let why = format!("{min} is not between 1 and default_replication, {default}");
-            return refuse("min_replication", why);
-        }
-        if BlockBytes::new(self.default_block_bytes.0).is_none() {
-            let why = format!(
-                "{} is not a power of two from {} to {}",
-                self.default_block_bytes,
-                ByteSize(BLOCK_BYTES_MIN),
-                ByteSize(BLOCK_BYTES_MAX)
-            );
-            return refuse("default_block_bytes", why);
-        }
-        if !JOURNAL_SEGMENT_BYTES.contains(&self.journal_segment_bytes.0) {
-            let (min, max) = JOURNAL_SEGMENT_BYTES.into_inner();
-            let bytes = self.journal_segment_bytes;
-            let [min, max] = [min, max].map(ByteSize);
-            return refuse(
-                "journal_segment_bytes",
-                format!("{bytes} is not between {min} and {max}"),
-            );
-        }
-        let positive = [
-            ("repair_copies_per_node", self.repair_copies_per_node as u64),
-            ("repair_bytes_per_node", self.repair_bytes_per_node.0),
-            ("repair_rate_min", self.repair_rate_min.0),
-            ("scrub_interval", self.scrub_interval.0.as_millis() as u64),
-            ("overlay_bytes", self.overlay_bytes.0),
-            ("audit_log_bytes", self.audit_log_bytes.0),
-            ("audit_log_files", self.audit_log_files as u64),
-        ];
-        for (setting, value) in positive {
-            if value == 0 {
-                return refuse(setting, "must not be 0".to_owned());
-            }
-        }
-        self.check_backups()?;
-        self.check_group()?;
-        self.check_security()?;
-        self.check_accounts()
-    }
-
-    fn check_security(&self) -> Result<(), BadSetting> {
-        let refuse = |setting, why: &str| Err(BadSetting { setting, why: why.to_owned() });
-        if self.secure.is_some() && !self.permissions {
-            return refuse("permissions", "a secured cluster always checks permissions");
-        }
-        if !(Duration::from_secs(10)..=Duration::from_hours(3650 * 24))
-            .contains(&self.certificate_lifetime.0)
-        {
-            return refuse("certificate_lifetime", "must be between 10s and 3650d");
-        }
-        if !(Duration::from_secs(1)..=Duration::from_hours(12))
-            .contains(&self.block_token_lifetime.0)
-        {
-            return refuse("block_token_lifetime", "must be between 1s and 12h");
-        }
-        if self.https_certificate.is_some() != self.https_key.is_some() {
-            return refuse("https_certificate", "it and https_key must be given together");
-        }
-        check_host_names(&self.http_names).map_err(|why| BadSetting { setting: "http_names", why })
-    }
-
-    /// Returns the position of this namenode's address in `join`, if that lists other namenodes too.
-    pub fn join_position(&self) -> Option<usize> {
-        self.roster().map(|roster| roster.position)
-    }
-
-    /// Compares the addresses as text, because names may not resolve yet, or resolve wrongly.
-    pub(crate) fn roster(&self) -> Option<Roster> {
-        let own = self.advertise.as_ref().unwrap_or(&self.listen);
-        Roster::new(self.join.iter().map(|address| namenode_address(address)), own)
-    }
-
-    fn check_group(&self) -> Result<(), BadSetting> {
-        let advertised =
-            [("advertise", &self.advertise), ("advertise_external", &self.advertise_external)];
-        let advertised = advertised.into_iter().filter_map(|(name, it)| Some((name, it.as_ref()?)));
-        for (setting, address) in advertised.chain(self.join.iter().map(|it| ("join", it))) {
-            let complete =
-                if setting == "join" { namenode_address(address) } else { address.clone() };
-            if !is_connectable(&complete) {
-                let why =
-                    format!("{address:?} is not a HOST:PORT that another process can connect to");
-                return Err(BadSetting { setting, why });
-            }
-        }
-        if !ELECTION_TIMEOUT.contains(&self.election_timeout.0) {
-            let why = format!("{} is not between 100ms and 1m", self.election_timeout);
-            return Err(BadSetting { setting: "election_timeout", why });
-        }
-        Ok(())
-    }
-
-    fn check_backups(&self) -> Result<(), BadSetting> {
-        let refuse = |setting, why: &str| Err(BadSetting { setting, why: why.to_owned() });
-        if self.backup_interval.0.is_zero() {
-            return refuse("backup_interval", "must not be 0");
-        }
-        if self.backup_keep == 0 {
-            return refuse("backup_keep", "must not be 0");
-        }
-        if self.datanode_backups > KEEP_MAX {
-            return refuse("datanode_backups", &format!("must be at most {KEEP_MAX}"));
-        }
-        if self.backup_dir.as_ref().is_some_and(|backups| backups.starts_with(&self.dir)) {
-            return refuse("backup_dir", "must be outside dir, or one failure would destroy both");
-        }
-        Ok(())
-    }
-
-    fn check_accounts(&self) -> Result<(), BadSetting> {
-        let users = self.superusers.iter().map(|user| ("superusers", user));
-        let group = std::iter::once(("superuser_group", &self.superuser_group));
-        let groups =
-            self.groups.iter().flat_map(|(group, users)| std::iter::once(group).chain(users));
-        let names = users.chain(group).chain(groups.map(|name| ("groups", name)));
-        for (setting, name) in names {
-            let refuse = |bad| BadSetting { setting, why: format!("{name:?}: {bad}") };
-            check_account(name).map_err(refuse)?;
-        }
-        Ok(())
-    }
-
-    /// Returns the journal's settings.
-    pub(crate) fn journal(&self) -> JournalOptions {
-        JournalOptions { segment_bytes: self.journal_segment_bytes.0, ..JournalOptions::default() }
-    }
-
-    /// Returns the settings of the metadata store's scrub.
-    pub(crate) fn scrub(&self) -> ScrubOptions {
-        ScrubOptions {
-            interval: self.scrub_interval.0,
-            bytes_per_second: self.scrub_bytes_per_sec.0,
-        }
-    }
-
-    /// Returns the timeouts after which a datanode is suspect (stale) or dead.
-    pub(crate) fn liveness(&self) -> LivenessLimits {
-        LivenessLimits { suspect_after: self.suspect_after.0, dead_after: self.dead_after.0 }
-    }
-
-    /// Returns the re-replication limits.
-    pub(crate) fn repair(&self) -> RepairLimits {
-        RepairLimits {
-            budget: BudgetLimits {
-                copies_max: self.repair_copies_per_node,
-                bytes_max: self.repair_bytes_per_node.0,
-            },
-            pause: PauseLimits {
-                share_percent: self.repair_pause_percent,
-                nodes_min: self.repair_pause_nodes,
-                window: self.repair_pause_window.0,
-            },
-            copy_timeout: self.repair_copy_timeout.0,
-            copy_rate_min: self.repair_rate_min.0,
-            bytes_per_sec: self.repair_bytes_per_sec.0,
-            tracked_max: REPAIR_TRACKED_MAX.get(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn refused(change: impl FnOnce(&mut NamenodeConfig)) -> &'static str {
-        let mut config = NamenodeConfig::default();
-        change(&mut config);
-        config.check().unwrap_err().setting
-    }
-
-    #[test]
-    fn the_default_config_is_valid() {
-        assert_eq!(NamenodeConfig::default().check(), Ok(()));
-    }
-
-    #[test]
-    fn the_error_names_each_invalid_setting() {
-        let secs = |secs| HumanDuration(Duration::from_secs(secs));
-        assert_eq!(refused(|config| config.heartbeat = secs(0)), "heartbeat");
-        assert_eq!(refused(|config| config.suspect_after = secs(1)), "suspect_after");
-        let named = refused(|config| config.block_report_interval = secs(0));
-        assert_eq!(named, "block_report_interval");
-        assert_eq!(refused(|config| config.dead_after = secs(3)), "dead_after");
-        assert_eq!(refused(|config| config.lease_hard = config.lease_soft), "lease_hard");
-        assert_eq!(refused(|config| config.default_replication = 0), "default_replication");
-        assert_eq!(refused(|config| config.default_replication = 17), "default_replication");
-        assert_eq!(refused(|config| config.min_replication = Some(4)), "min_replication");
-        assert_eq!(refused(|config| config.backup_keep = 0), "backup_keep");
-        assert_eq!(refused(|config| config.datanode_backups = 17), "datanode_backups");
-        assert_eq!(refused(|config| config.election_timeout = secs(0)), "election_timeout");
-        assert_eq!(refused(|config| config.advertise = Some("0.0.0.0:1".into())), "advertise");
-        assert_eq!(refused(|config| config.join = vec!["a:0".into()]), "join");
-        assert_eq!(refused(|config| config.backup_dir = Some(config.dir.join("b"))), "backup_dir");
-        let odd = ByteSize(BLOCK_BYTES_MIN + 1);
-        assert_eq!(refused(|config| config.default_block_bytes = odd), "default_block_bytes");
-        assert_eq!(refused(|config| config.repair_copies_per_node = 0), "repair_copies_per_node");
-        for odd in [ByteSize(4096), ByteSize(2 << 30)] {
-            let named = refused(|config| config.journal_segment_bytes = odd);
-            assert_eq!(named, "journal_segment_bytes");
-        }
-        assert_eq!(refused(|config| config.superusers = vec!["a:b".to_owned()]), "superusers");
-        let odd = [("analysts".to_owned(), vec!["a,b".to_owned()])].into();
-        assert_eq!(refused(|config| config.groups = odd), "groups");
-    }
 }

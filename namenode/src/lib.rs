@@ -20,7 +20,6 @@ pub mod journal;
 pub mod member;
 pub mod metrics;
 mod migrate;
-mod options;
 mod role;
 pub mod rpc;
 mod security;
@@ -55,7 +54,6 @@ use self::driver::{DriverOptions, ScrubMetrics};
 pub use self::error::{GroupError, NamenodeError};
 use self::metrics::Metrics;
 use self::metrics::group::GroupMetrics;
-pub use self::options::NamenodeOptions;
 use self::role::Role;
 use self::rpc::{CallerContext, Gate};
 pub use self::rpc::{DataMover, Forwarded};
@@ -128,9 +126,12 @@ impl NamenodeHandle {
     ///
     /// # Errors
     /// Fails if the keytab is unusable or lacks the principal. The earlier keys then stay in use.
-    pub fn reload_keytab(&self, options: &NamenodeOptions) -> Result<(), BadSetting> {
-        let Security { kerberos, config, .. } = &self.gate.role.security;
-        kerberos.load_keytab(config, options)
+    pub fn reload_keytab(&self, config: &NamenodeConfig) -> Result<(), BadSetting> {
+        let security = &self.gate.role.security;
+        let NamenodeConfig { kerberos_keytab, kerberos_principal, .. } = config.clone();
+        let config =
+            NamenodeConfig { kerberos_keytab, kerberos_principal, ..security.config.clone() };
+        security.kerberos.load_keytab(&config)
     }
 
     /// Enables `concat` and `truncate` for Hadoop clients. Only the first call has an effect.
@@ -162,72 +163,32 @@ impl NamenodeHandle {
 /// Starts a namenode. Returns once it serves requests or, as a member, takes part in its group.
 ///
 /// The namenode runs in `tasks`, and stops them all if its journal or store fails. A leader hands over its leadership
-/// when `tasks` are stopped.
+/// when `tasks` are stopped. The HTTP address, if there is one, serves `routes` instead of the built-in status page,
+/// even while the journal is replayed.
 ///
 /// # Errors
 /// If a setting is invalid or an address is in use, or if the directory is not a namenode's, is locked or is damaged.
-pub async fn run(
+pub fn run(
     config: NamenodeConfig,
-    seams: Seams,
-    tasks: &BackgroundTasks,
-) -> Result<NamenodeHandle, NamenodeError> {
-    run_with(config, seams, tasks, None).await
-}
-
-/// Like [`run`], but serves `routes` at the HTTP address, if there is one, instead of the built-in status page. The
-/// routes are available immediately, even while the journal is replayed.
-///
-/// # Errors
-/// As [`run`].
-pub async fn run_with(
-    config: NamenodeConfig,
-    seams: Seams,
-    tasks: &BackgroundTasks,
-    routes: Option<Router>,
-) -> Result<NamenodeHandle, NamenodeError> {
-    run_with_options(config, NamenodeOptions::default(), seams, tasks, routes).await
-}
-
-/// Like [`run_with`], with further settings.
-///
-/// # Errors
-/// As [`run`].
-pub async fn run_with_options(
-    mut config: NamenodeConfig,
-    options: NamenodeOptions,
-    seams: Seams,
-    tasks: &BackgroundTasks,
-    routes: Option<Router>,
-) -> Result<NamenodeHandle, NamenodeError> {
-    if !options.wait_for_join_token && config.join_position().is_none() {
-        config.join_token_file = None;
-    }
-    start_boxed(config, options, seams, tasks, routes).await
-}
-
-/// Starts the namenode through a boxed future, so that its code is compiled only in this crate. An `async fn` would be
-/// compiled in each crate that awaits it, together with all tasks that it spawns.
-fn start_boxed(
-    config: NamenodeConfig,
-    options: NamenodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> BoxFuture<'_, Result<NamenodeHandle, NamenodeError>> {
-    Box::pin(start(config, options, seams, tasks, routes))
+    // An `async fn` would be compiled in each crate that awaits it, together with all tasks that it spawns.
+    Box::pin(start(config, seams, tasks, routes))
 }
 
 async fn start(
-    config: NamenodeConfig,
-    options: NamenodeOptions,
+    mut config: NamenodeConfig,
     seams: Seams,
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> Result<NamenodeHandle, NamenodeError> {
+    if !config.wait_for_join_token && config.join_position().is_none() {
+        config.join_token_file = None;
+    }
     config.check()?;
-    let automation = options.automation(&config)?;
-    let stall_allowance = options.fixed_stall_allowance(&config)?;
-    let callers = Arc::new(callers(&config, &options, &seams).await?);
+    let callers = Arc::new(callers(&config, &seams).await?);
     member::correct_flipped_bit(seams.disk.as_ref(), &config.dir)?;
     let mut registry = Registry::default();
     let metrics = Arc::new(Metrics::register(&mut registry));
@@ -236,7 +197,7 @@ async fn start(
     let group_metrics = GroupMetrics::register(&mut registry);
     let rpc = tasks.child();
     let security = Security::open(&config, &seams, &mut registry)?;
-    security.kerberos.load_keytab(&config, &options)?;
+    security.kerberos.load_keytab(&config)?;
     let role = Arc::new(Role::new(group_metrics.clone(), security, rpc.stopping()));
     let gate = Arc::new(Gate::new(Arc::clone(&role)));
     let ports = Ports::bind(&role, &listen_address(&config, &seams)).await?;
@@ -248,7 +209,6 @@ async fn start(
     let endpoints = health::endpoints(Arc::clone(&registry), &role, tasks);
     let listeners = Listeners { http, metrics: probes, https: Some(port::https(&role, tasks)?) };
     endpoints.serve(listeners, routes.map(|routes| jmx::add_to(routes, &gate)));
-    let NamenodeOptions { upload_keep, lifecycle_interval, hadoop_trash, .. } = options;
     let options = driver_options(&config, &callers, scrub_metrics);
     let (disk, stopping) = (Arc::clone(&seams.disk), tasks.stopping());
     let watching = disk_monitor::watch(disk, config.dir.clone(), Arc::clone(&metrics));
@@ -256,8 +216,6 @@ async fn start(
     let (ready, started) = oneshot::channel();
     let setup = Setup {
         config,
-        hadoop_trash,
-        stall_allowance,
         options,
         seams,
         local_addr: local_addr.clone(),
@@ -272,9 +230,6 @@ async fn start(
         ready: Mutex::new(Some(ready)),
         keeper: OnceCell::new(),
         setup,
-        automation,
-        upload_keep: upload_keep.0,
-        lifecycle_interval: lifecycle_interval.0,
         backup_metrics,
         rpc,
     };
@@ -313,15 +268,11 @@ fn driver_options(
     }
 }
 
-async fn callers(
-    config: &NamenodeConfig,
-    options: &NamenodeOptions,
-    seams: &Seams,
-) -> Result<Callers, BadSetting> {
+async fn callers(config: &NamenodeConfig, seams: &Seams) -> Result<Callers, BadSetting> {
     let mut system_groups = None;
-    if options.system_groups {
+    if config.system_groups {
         let started =
-            SystemGroups::start(options.system_groups_cache.0, Arc::clone(&seams.clock)).await;
+            SystemGroups::start(config.system_groups_cache.0, Arc::clone(&seams.clock)).await;
         system_groups =
             Some(started.map_err(|cause| BadSetting {
                 setting: "system_groups",

@@ -59,8 +59,6 @@ pub(crate) struct Context {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) seams: Seams,
     pub(crate) config: NamenodeConfig,
-    /// Whether Hadoop clients are told to use the trash.
-    pub(crate) hadoop_trash: bool,
     local_addr: String,
     gate: Arc<Gate>,
     pub(crate) callers: Arc<Callers>,
@@ -102,7 +100,6 @@ impl Context {
         // The error can be ignored, because a store failure already stops the process.
         let first_block = driver.peek(|tables| Ok(view::next_block(tables)?)).0.unwrap_or_default();
         Self {
-            hadoop_trash: setup.hadoop_trash,
             inherited_stripes: InheritedStripes::new(&driver, first_block),
             first_datanode: FirstDatanode::new(&driver, &cluster_state, &setup.config.dir),
             backups: Backups::start(setup, &driver, &cluster_state, tasks),

@@ -32,7 +32,6 @@ use crate::backup::schedule::{BackupMetrics, Schedule};
 use crate::config::address;
 use crate::directory::{StartError, identity};
 use crate::driver::Driver;
-use crate::engine::cluster::Automation;
 use crate::engine::membership::retired_after;
 use crate::engine::records::meta;
 use crate::error::{GroupError, NamenodeError};
@@ -51,9 +50,6 @@ type Ready = oneshot::Sender<Result<ClusterId, NamenodeError>>;
 /// The parts of a namenode that persist across leadership changes.
 pub(crate) struct Server {
     pub(crate) setup: Setup,
-    pub(crate) automation: Automation,
-    pub(crate) upload_keep: Duration,
-    pub(crate) lifecycle_interval: Duration,
     pub(crate) backup_metrics: BackupMetrics,
     pub(crate) who: CallerContext,
     pub(crate) gate: Arc<Gate>,
@@ -302,21 +298,14 @@ impl lifecycle::Services for Server {
             });
         }
         let Setup { config, seams, metrics, role, .. } = &self.setup;
-        let inputs = control::Inputs {
-            config,
-            seams,
-            metrics,
-            automation: self.automation,
-            upload_keep: self.upload_keep,
-            findings: &role.findings,
-        };
+        let inputs = control::Inputs { config, seams, metrics, findings: &role.findings };
         let cluster_state =
             control::start(inputs, &driver, tasks).await.map_err(NamenodeError::State)?;
         let gate = Arc::clone(&self.gate);
         let context =
             Context::new(&self.setup, gate, self.who.clone(), driver, cluster_state, tasks);
         let context = Arc::new(context);
-        let sweeps = Box::pin(expiry::run(Arc::clone(&context), self.lifecycle_interval));
+        let sweeps = Box::pin(expiry::run(Arc::clone(&context), config.lifecycle_interval.0));
         let stopping = tasks.stopping();
         tasks.spawn("lifecycle", async move {
             _ = stopping.run_until_cancelled(sweeps).await;

@@ -24,10 +24,6 @@ const NAMES_TIMEOUT: Duration = Duration::from_millis(500);
 /// The settings, interfaces and metrics of a namenode.
 pub(crate) struct Setup {
     pub(crate) config: NamenodeConfig,
-    /// The setting `hadoop_trash`.
-    pub(crate) hadoop_trash: bool,
-    /// The setting `stall_allowance`; `None` if it follows the number of datanodes.
-    pub(crate) stall_allowance: Option<Duration>,
     pub(crate) options: DriverOptions,
     pub(crate) seams: Seams,
     pub(crate) local_addr: String,

@@ -184,15 +184,7 @@ impl fmt::Display for ClusterRecord {
 /// # Errors
 /// Fails if a server cannot start, or stops because of an error.
 pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult {
-    args.keytab.apply(&mut session.file.namenode_options)?;
-    // The namenode cannot tell that `dead_after` is set if it has its default value.
-    if args.dead_after == Some(doldam_namenode::NamenodeConfig::default().dead_after.0) {
-        session
-            .file
-            .namenode_options
-            .reboot_wait
-            .get_or_insert(doldam_runtime::config::HumanDuration(Duration::ZERO));
-    }
+    args.keytab.apply(&mut session.file.namenode)?;
     let mut signals = Signals::for_server()?;
     let tasks = BackgroundTasks::default();
     let stopping = tasks.stopping();
@@ -317,7 +309,7 @@ async fn start(
     namenode.insecure |= args.access.insecure;
     namenode.http_read_only |= args.http_read_only;
     if let Some(dead_after) = args.dead_after {
-        namenode.dead_after = doldam_runtime::config::HumanDuration(dead_after);
+        namenode.dead_after = Some(doldam_runtime::config::HumanDuration(dead_after));
     }
     let web = args.names.web_of(&mut namenode, session);
     // An earlier cluster may have the default address for its web UI.

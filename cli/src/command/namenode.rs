@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use doldam_namenode::directory::identity;
-use doldam_namenode::{NamenodeConfig, NamenodeOptions, SecureMode};
+use doldam_namenode::{NamenodeConfig, SecureMode};
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::tasks::BackgroundTasks;
 use serde::Serialize;
@@ -195,17 +195,13 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
     let web = args.names.web_of(&mut config, session);
     let has_certificate = config.https_certificate.is_some();
     let routes = Some(server::http_routes(&web, config.http_read_only));
-    let mut options = session.file.namenode_options.clone();
-    args.keytab.apply(&mut options)?;
-    if args.dead_after.is_some() {
-        options.reboot_wait.get_or_insert(HumanDuration(Duration::ZERO));
-    }
-    options.wait_for_join_token = config.join_token_file.is_some();
+    args.keytab.apply(&mut config)?;
+    config.wait_for_join_token = config.join_token_file.is_some();
     let seams = session.seams.clone();
     // Joining a large cluster takes minutes, so let a signal interrupt the start. The next start resumes the join.
     let started = tokio::select! {
         biased;
-        started = doldam_namenode::run_with_options(config, options, seams, &tasks, routes) => Some(started),
+        started = doldam_namenode::run(config, seams, &tasks, routes) => Some(started),
         _ = signals.next() => None,
     };
     let Some(started) = started else {
@@ -281,13 +277,16 @@ async fn format(
         metrics_listen: None,
         backup_dir: None,
         audit_log: None,
+        // With a token file, the namenode refuses to format an open cluster.
+        wait_for_join_token: config.join_token_file.is_some(),
+        // Formatting needs neither the keytab nor the operating system's groups.
+        kerberos_keytab: None,
+        kerberos_principal: None,
+        system_groups: false,
         ..config
     };
-    // With a token file, the namenode refuses to format an open cluster.
-    let mut options = NamenodeOptions::default();
-    options.wait_for_join_token = config.join_token_file.is_some();
     let seams = session.seams.clone();
-    let started = doldam_namenode::run_with_options(config, options, seams, tasks, None).await;
+    let started = doldam_namenode::run(config, seams, tasks, None).await;
     let namenode = started.map_err(|error| server::not_started("the namenode", error))?;
     Ok(FormattedRecord { dir, cluster_id: namenode.cluster_id().to_string() })
 }
@@ -345,7 +344,7 @@ fn configured(
         config.suspect_after = HumanDuration(suspect_after);
     }
     if let Some(dead_after) = args.dead_after {
-        config.dead_after = HumanDuration(dead_after);
+        config.dead_after = Some(HumanDuration(dead_after));
     }
     Ok(config)
 }

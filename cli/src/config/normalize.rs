@@ -3,7 +3,6 @@
 //!
 //! It works on the parsed TOML document, so that an error names the line and the key that the user wrote.
 
-use doldam_namenode::NamenodeOptions;
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
 use toml::Spanned;
@@ -37,8 +36,6 @@ pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
             }
         }
     }
-    keep_older_meanings(root);
-    move_options(root, "namenode", NamenodeOptions::KEYS);
     for (name, section) in root.iter_mut() {
         let DeValue::Table(section) = section.get_mut() else { continue };
         let name: &str = name.get_ref();
@@ -60,39 +57,6 @@ pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
         }
     }
     Ok(())
-}
-
-/// Derives newer settings from older ones that the file sets. The namenode cannot tell if they are set to their
-/// defaults.
-fn keep_older_meanings(root: &mut DeTable<'_>) {
-    let Some(DeValue::Table(section)) = root.get_mut("namenode").map(Spanned::get_mut) else {
-        return;
-    };
-    let zero_if_set = |key: &str| {
-        section.get(key).map(|it| Spanned::new(it.span(), DeValue::String("0s".into())))
-    };
-    let derived = [
-        ("reboot_wait", zero_if_set("dead_after")),
-        ("stall_allowance", zero_if_set("election_timeout")),
-        ("auto_balance_bytes_per_sec", section.get("balance_bytes_per_sec").cloned()),
-    ];
-    for (key, value) in derived {
-        if let Some(value) = value {
-            section.entry(Spanned::new(value.span(), key.into())).or_insert(value);
-        }
-    }
-}
-
-/// Moves the settings `keys` from the section of `server` to a section of their own.
-fn move_options(root: &mut DeTable<'_>, server: &str, keys: &[&str]) {
-    let Some(settings) = root.get_mut(server) else { return };
-    let span = settings.span();
-    let DeValue::Table(section) = settings.get_mut() else { return };
-    let options = keys.iter().filter_map(|key| section.remove_entry(*key)).collect();
-    root.insert(
-        Spanned::new(span.clone(), format!("{server}_options").into()),
-        Spanned::new(span, DeValue::Table(options)),
-    );
 }
 
 fn set_namenodes<'i>(
@@ -263,7 +227,6 @@ mod tests {
         let defaults = ConfigFile::default();
         for (section, table) in [
             ("namenode", toml::Table::try_from(&defaults.namenode)),
-            ("namenode", toml::Table::try_from(&defaults.namenode_options)),
             ("datanode", toml::Table::try_from(&defaults.datanode)),
         ] {
             for (key, value) in table.unwrap() {
@@ -294,18 +257,6 @@ mod tests {
             assert_eq!(load(&format!("{key} = {typed}")), Ok(expected), "{key}");
         }
         assert_eq!(load("namenode.secure = false"), load(""));
-    }
-
-    #[test]
-    fn older_settings_keep_their_meaning_even_at_their_default_values() {
-        let load = |text: &str| load(&format!("[namenode]\n{text}")).unwrap();
-        assert_eq!(load("dead_after = '30s'"), load("reboot_wait = '0s'"));
-        assert_eq!(load("dead_after = '30s'\nreboot_wait = '5m'"), load("reboot_wait = '5m'"));
-        assert_eq!(load("election_timeout = '600ms'"), load("stall_allowance = '0s'"));
-        assert_eq!(
-            load("balance_bytes_per_sec = '64MiB'"),
-            load("auto_balance_bytes_per_sec = '64MiB'")
-        );
     }
 
     #[test]

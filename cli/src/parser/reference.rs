@@ -128,12 +128,6 @@ fn the_settings_reference_matches_the_config_structs() {
     let datanode = toml_of(&DatanodeConfig::default());
     section(&mut page, "client", "cli/src/config.rs", "ClientSection", &toml::Table::new());
     section(&mut page, "namenode", "namenode/src/config.rs", "NamenodeConfig", &namenode);
-    let options = toml_of(&doldam_namenode::NamenodeOptions::default());
-    let all = serde_json::to_value(doldam_namenode::NamenodeOptions::default()).unwrap();
-    let mut keys: Vec<&str> = all.as_object().unwrap().keys().map(String::as_str).collect();
-    keys.sort_unstable();
-    assert_eq!(keys, doldam_namenode::NamenodeOptions::KEYS);
-    rows(&mut page, "namenode/src/options.rs", "NamenodeOptions", &options);
     section(&mut page, "datanode", "datanode/src/config.rs", "DatanodeConfig", &datanode);
     for (name, of) in [("s3", "S3Section"), ("web", "WebSection")] {
         section(&mut page, name, "cli/src/config/gateways.rs", of, &toml::Table::new());

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use doldam_namenode::NamenodeOptions;
+use doldam_namenode::NamenodeConfig;
 
 use super::settings::expand;
 use crate::error::CommandError;
@@ -24,18 +24,18 @@ pub(crate) struct KeytabArgs {
 }
 
 impl KeytabArgs {
-    /// Overrides the `options` of a configuration file.
+    /// Overrides the `config` of a configuration file.
     ///
     /// # Errors
     /// Fails if the path in the file cannot be expanded.
-    pub(crate) fn apply(&self, options: &mut NamenodeOptions) -> Result<(), CommandError> {
+    pub(crate) fn apply(&self, config: &mut NamenodeConfig) -> Result<(), CommandError> {
         if self.kerberos_principal.is_some() {
-            options.kerberos_principal.clone_from(&self.kerberos_principal);
+            config.kerberos_principal.clone_from(&self.kerberos_principal);
         }
         if self.kerberos_keytab.is_none() {
-            return expand("kerberos_keytab", &mut options.kerberos_keytab);
+            return expand("kerberos_keytab", &mut config.kerberos_keytab);
         }
-        options.kerberos_keytab.clone_from(&self.kerberos_keytab);
+        config.kerberos_keytab.clone_from(&self.kerberos_keytab);
         Ok(())
     }
 }

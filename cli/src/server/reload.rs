@@ -79,7 +79,6 @@ impl Servers {
         }
         let (old, new) = (&session.file, ConfigFile::load(path).map_err(|error| error.one_line())?);
         let mut of_namenode = differences(&old.namenode, &new.namenode);
-        of_namenode.extend(differences(&old.namenode_options, &new.namenode_options));
         of_namenode.retain(|name| !RELOADED.contains(&name.as_str()));
         let mut of_datanode = differences(&old.datanode, &new.datanode);
         let of_client = Vec::from_iter((old.client != new.client).then(|| "[client]".to_owned()));
@@ -114,11 +113,10 @@ async fn reload_namenodes(
     file: &ConfigFile,
 ) -> Result<(), String> {
     let users = namenodes.iter().try_for_each(|it| it.reload_users(&file.namenode));
-    let mut options = file.namenode_options.clone();
-    keytab.apply(&mut options).map_err(|error| error.one_line())?;
+    let mut config = file.namenode.clone();
+    keytab.apply(&mut config).map_err(|error| error.one_line())?;
     let handles = namenodes.to_vec();
-    let reading =
-        run_blocking(move || handles.iter().try_for_each(|it| it.reload_keytab(&options)));
+    let reading = run_blocking(move || handles.iter().try_for_each(|it| it.reload_keytab(&config)));
     let keys = timeout(KEYTAB_TIMEOUT, reading)
         .await
         .map_err(|_| "reading the keytab timed out; the earlier keys stay in use meanwhile")?

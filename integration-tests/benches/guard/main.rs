@@ -156,11 +156,11 @@ async fn start(
         listen: "127.0.0.1:0".to_owned(),
         heartbeat: HumanDuration(Duration::from_secs(10)),
         suspect_after: long,
-        dead_after: HumanDuration(LONG * 2),
+        dead_after: Some(HumanDuration(LONG * 2)),
         secure,
         ..NamenodeConfig::default()
     };
-    let namenode = doldam_namenode::run(config, Seams::system(), tasks).await?;
+    let namenode = doldam_namenode::run(config, Seams::system(), tasks, None).await?;
     let builder = Client::builder().namenodes([namenode.local_addr()]).config(client_config());
     let (client, join_token) = if secure.is_some() {
         let credentials = Credentials::read(dir.join("namenode").join(ADMIN_CREDENTIALS))?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use doldam_client::ClientConfig;
 use doldam_datanode::DatanodeConfig;
-use doldam_namenode::{NamenodeConfig, NamenodeOptions};
+use doldam_namenode::NamenodeConfig;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::limit::Limit;
 use doldam_runtime::random::{Random, SeededRandom};
@@ -166,9 +166,9 @@ impl GroupSettings {
         };
         if pattern.is_some_and(Pattern::is_single_fault) {
             // The limit on pauses holds for the default settings.
-            let NamenodeConfig { election_timeout, raft_log_bytes, .. } = NamenodeConfig::default();
+            let normal = NamenodeConfig::default();
             (settings.election_timeout, settings.raft_log_bytes) =
-                (election_timeout.0, raft_log_bytes);
+                (normal.election_timeout(), normal.raft_log_bytes);
         }
         (members > 1).then_some(settings)
     }
@@ -206,10 +206,10 @@ fn size(name: &'static str, normal: ByteSize, unit: u64) -> ByteSize {
 /// Returns the configuration of namenode `number`.
 pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeConfig {
     let normal = NamenodeConfig::default();
-    let lone = NamenodeConfig {
+    let mut lone = NamenodeConfig {
         dir: NAMENODE_DIR.into(),
         listen: namenode_address(number),
-        dead_after: secs(8),
+        dead_after: Some(secs(8)),
         lease_soft: secs(10),
         lease_hard: secs(20),
         default_replication: REPLICATION,
@@ -235,29 +235,21 @@ pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeCon
         audit_log: Some("/audit.log".into()),
         ..normal
     };
+    if settings.is_mixed || settings.outages == Outages::Only(Outage::Reboot) {
+        lone.reboot_wait = Some(HumanDuration(REBOOT_WAIT));
+        lone.reboot_wait_bytes = ByteSize(1 << 20);
+    }
     let Some(group) = settings.group else { return lone };
+    let allows_stalls = group.members == NAMENODES_MAX && group.pattern.is_none();
     NamenodeConfig {
-        election_timeout: HumanDuration(group.election_timeout),
+        stall_allowance: allows_stalls.then(|| secs(2)),
+        election_timeout: Some(HumanDuration(group.election_timeout)),
         checkpoint_interval: HumanDuration(group.checkpoint_interval),
         raft_log_bytes: size("namenode.raft_log_bytes", group.raft_log_bytes, 1 << 10),
         journal_segment_bytes: ByteSize(16 << 10),
         scrub_interval: secs(15),
         ..lone
     }
-}
-
-/// Returns the further settings of all namenodes.
-pub(super) fn namenode_options(settings: &Settings) -> NamenodeOptions {
-    let mut options = NamenodeOptions::default();
-    if settings.is_mixed || settings.outages == Outages::Only(Outage::Reboot) {
-        options.reboot_wait = Some(HumanDuration(REBOOT_WAIT));
-        options.reboot_wait_bytes = ByteSize(1 << 20);
-    }
-    if settings.group.is_some_and(|group| group.members == NAMENODES_MAX && group.pattern.is_none())
-    {
-        options.stall_allowance = Some(secs(2));
-    }
-    options
 }
 
 /// Returns the configuration of datanode `index`, counted from 0.

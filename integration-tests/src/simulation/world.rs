@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use doldam_client::{Client, ClientConfig, ClientError};
-use doldam_namenode::{NamenodeConfig, NamenodeHandle, run_with_options};
+use doldam_namenode::{NamenodeConfig, NamenodeHandle};
 use doldam_runtime::Seams;
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::random::SeededRandom;
@@ -30,9 +30,7 @@ use super::net::Network;
 use super::oracle::linearizability::SharedHistory;
 use super::probes::Probes;
 use super::process::Incarnation;
-use super::settings::{
-    Settings, client_config, datanode_config, namenode_config, namenode_name, namenode_options,
-};
+use super::settings::{Settings, client_config, datanode_config, namenode_config, namenode_name};
 use super::stream_snapshots::StreamSnapshot;
 use super::trace::{Fault, Trace};
 use super::trash::Trash;
@@ -463,15 +461,14 @@ impl World {
                     join: self.join_addresses(number),
                     ..namenode_config(number, &self.settings)
                 };
-                let mut options = namenode_options(&self.settings);
                 if let Some(interval) = self.lifecycle_interval.get() {
-                    options.lifecycle_interval = HumanDuration(interval);
+                    config.lifecycle_interval = HumanDuration(interval);
                 }
                 if self.settings.is_secured {
-                    let secured = self.mixed.tokens.configure(&mut config, &mut options, disk);
+                    let secured = self.mixed.tokens.configure(&mut config, disk);
                     secured.map_err(|cause| with_causes(&cause))?;
                 }
-                let started = run_with_options(config, options, seams.clone(), tasks, None).await;
+                let started = doldam_namenode::run(config, seams.clone(), tasks, None).await;
                 let namenode = started.map_err(|cause| with_causes(&cause))?;
                 super::hadoop::moving::attach(&namenode, seams);
                 Ok(Some(namenode))

@@ -54,7 +54,7 @@ async fn start(dir: &Path, seams: &Seams) -> InProcess {
         journal_segment_bytes: ByteSize(5 << 20),
         ..NamenodeConfig::default()
     };
-    let namenode = doldam_namenode::run(config, seams.clone(), &tasks).await.unwrap();
+    let namenode = doldam_namenode::run(config, seams.clone(), &tasks, None).await.unwrap();
     let address = namenode.local_addr().to_owned();
     let datanode_dirs = [0, 1, 2].map(|index| dir.join(format!("datanode-{index}")));
     for dir in &datanode_dirs {
@@ -169,7 +169,7 @@ async fn certificates_that_were_issued_while_the_clock_was_ahead_lock_no_user_ou
     let (listen, secure) = ("127.0.0.1:0".to_owned(), Some(SecureMode::Required));
     let config =
         NamenodeConfig { dir: dir.path().to_owned(), listen, secure, ..NamenodeConfig::default() };
-    let namenode = doldam_namenode::run(config, seams, &tasks).await.unwrap();
+    let namenode = doldam_namenode::run(config, seams, &tasks, None).await.unwrap();
     clock.wall_ms.store(now_ms, Ordering::Relaxed);
     let credentials = Credentials::read(dir.path().join("admin.credentials")).unwrap();
     let client = Client::builder()

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::{assert_none, files, has_word, without_tests};
 
 /// The top-level modules of the namenode. Each may use only those before it.
-const NAMENODE: &str = "engine journal store metrics disk_monitor directory migrate driver config options callers audit \
-                        backup control security error role setup health member succession datanode_backups verify rpc \
-                        server lib";
+const NAMENODE: &str = "engine journal store metrics disk_monitor directory migrate driver config callers audit backup \
+                        control security error role setup health member succession datanode_backups verify rpc server \
+                        lib";
 /// The same for the datanode.
 const DATANODE: &str = "engine config metrics incremental_block_report blocks inspect descriptor_limits membership \
                         failure buffers slots relay stripe degraded_reads node namenode_calls remote erasure stream \

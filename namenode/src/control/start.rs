@@ -21,7 +21,7 @@ use super::shared_state::ClusterState;
 use super::{Control, MESSAGES_WAITING_MAX};
 use crate::config::NamenodeConfig;
 use crate::driver::Driver;
-use crate::engine::cluster::{Automation, Cluster, Mode, NodeIdentity};
+use crate::engine::cluster::{Cluster, Mode, NodeIdentity};
 use crate::engine::namespace::view;
 use crate::engine::records::meta;
 use crate::metrics::Metrics;
@@ -36,8 +36,6 @@ pub(crate) struct Inputs<'a> {
     pub(crate) config: &'a NamenodeConfig,
     pub(crate) seams: &'a Seams,
     pub(crate) metrics: &'a Arc<Metrics>,
-    pub(crate) automation: Automation,
-    pub(crate) upload_keep: Duration,
     /// What the previous leader found. It is read once the metadata has been loaded.
     pub(crate) findings: &'a Mutex<Option<Findings>>,
 }
@@ -53,13 +51,13 @@ pub(crate) async fn start(
     driver: &Driver,
     tasks: &BackgroundTasks,
 ) -> Result<Arc<ClusterState>, FsError> {
-    let Inputs { config, seams, metrics, automation, upload_keep, findings } = inputs;
+    let Inputs { config, seams, metrics, findings } = inputs;
     let now = seams.clock.now();
     let known = driver.read(|tables| Ok(view::nodes(tables)?)).await?;
     let identities = known.iter().map(identity);
     let mut cluster = Cluster::new(config.liveness(), identities, now)
         .with_maintenance_live_min(config.maintenance_live_replicas)
-        .with_automation(automation)
+        .with_automation(config.automation())
         .with_rejoin_wait(config.rejoin_wait.0);
     for node in &known {
         let replicas = driver.read(|tables| Ok(view::replica_sum(tables, node.id)?.count)).await?;
@@ -103,8 +101,8 @@ pub(crate) async fn start(
             cluster_state.set_mode(node.id, mode);
         }
     }
-    let periodic =
-        PeriodicTasks::new(clock, Arc::clone(metrics), config).with_upload_keep(upload_keep);
+    let periodic = PeriodicTasks::new(clock, Arc::clone(metrics), config)
+        .with_upload_keep(config.upload_keep.0);
     let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
     let control =
         Control::new(driver.clone(), control_state, messages, questions, config, periodic, seed);

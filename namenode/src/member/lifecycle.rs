@@ -313,7 +313,7 @@ async fn serve(
                 if setup.tasks.first_failure().is_none() {
                     // Try to hand over the leadership before stopping. The result is ignored: on a follower the call
                     // fails immediately, and after any other failure the other members elect a leader.
-                    _ = timeout(4 * setup.config.election_timeout.0, member.hand_over(None)).await;
+                    _ = timeout(4 * setup.config.election_timeout(), member.hand_over(None)).await;
                 }
                 tasks.stop();
             }

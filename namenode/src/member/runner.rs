@@ -153,8 +153,8 @@ impl Runner {
         Ok(Ending::Stopped)
     }
 
-    const fn election_timeout(&self) -> Duration {
-        self.config.election_timeout.0
+    fn election_timeout(&self) -> Duration {
+        self.config.election_timeout()
     }
 
     /// Advances Raft's clock by at most one tick, however much time has passed. A process that was paused therefore

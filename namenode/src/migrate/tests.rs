@@ -81,14 +81,14 @@ impl Group {
             dir: self.dir(member),
             listen: MEMBERS[member].1.to_owned(),
             insecure: true,
-            election_timeout: HumanDuration(election_timeout),
+            election_timeout: Some(HumanDuration(election_timeout)),
             journal_segment_bytes: ByteSize(5 << 20),
             datanode_backups: 0,
             ..NamenodeConfig::default()
         };
         let seams = Seams { disk, net: Arc::<MemoryNet>::clone(&self.net), ..Seams::system() };
         let tasks = BackgroundTasks::default();
-        let handle = crate::run(config, seams, &tasks).await.unwrap();
+        let handle = crate::run(config, seams, &tasks, None).await.unwrap();
         Running { handle, tasks }
     }
 }

@@ -80,7 +80,7 @@ impl Server {
             dir: dir.path().join("namenode"),
             listen: "127.0.0.1:0".to_owned(),
             http: Some("127.0.0.1:0".to_owned()),
-            dead_after: HumanDuration(Duration::from_secs(10)),
+            dead_after: Some(HumanDuration(Duration::from_secs(10))),
             rejoin_wait: HumanDuration(rejoin_wait),
             // Most clients in these tests send no user name, so make the anonymous user a superuser.
             superusers: vec![NOBODY.to_owned()],
@@ -89,7 +89,7 @@ impl Server {
             ..NamenodeConfig::default()
         };
         let tasks = BackgroundTasks::default();
-        let handle = crate::run(config, seams, &tasks).await.unwrap();
+        let handle = crate::run(config, seams, &tasks, None).await.unwrap();
         Self { handle, clock, tasks, dir, sequence: AtomicU64::new(0) }
     }
 

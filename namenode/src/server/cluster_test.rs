@@ -26,10 +26,10 @@ async fn start_namenode(dir: &Path, tasks: &BackgroundTasks) -> String {
         default_block_bytes: ByteSize(BLOCK_BYTES as u64),
         heartbeat: HumanDuration(Duration::from_millis(250)),
         suspect_after: HumanDuration(Duration::from_secs(2)),
-        dead_after: HumanDuration(Duration::from_secs(4)),
+        dead_after: Some(HumanDuration(Duration::from_secs(4))),
         ..NamenodeConfig::default()
     };
-    crate::run(config, Seams::system(), tasks).await.unwrap().local_addr().to_owned()
+    crate::run(config, Seams::system(), tasks, None).await.unwrap().local_addr().to_owned()
 }
 
 /// Returns the address of a new datanode, and the tasks that it runs in.

@@ -196,11 +196,8 @@ impl Launcher<'_> {
         }
         let tasks = if count == 1 { self.tasks.clone() } else { self.supervised(index) };
         let routes = (index == 0).then(|| server::http_routes(self.web, config.http_read_only));
-        let options = self.session.file.namenode_options.clone();
         let seams = self.session.seams.clone();
-        match Box::pin(doldam_namenode::run_with_options(config, options, seams, &tasks, routes))
-            .await
-        {
+        match doldam_namenode::run(config, seams, &tasks, routes).await {
             Ok(handle) => {
                 server::data_mover::attach(&handle, self.session.client_config());
                 Ok(Namenode { handle, tasks, is_supervised: count > 1 })

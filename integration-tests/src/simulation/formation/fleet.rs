@@ -293,7 +293,7 @@ impl Fleet {
         let started = Arc::clone(&node.started);
         let _span = info_span!("process", name).entered();
         node.tasks.spawn("main", async move {
-            let result = doldam_namenode::run(config, seams, &tasks).await;
+            let result = doldam_namenode::run(config, seams, &tasks, None).await;
             started.get_or_init(|| result.map_err(|error| with_causes(&error)));
         });
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use doldam_client::Credentials;
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire::Token;
-use doldam_namenode::{ADMIN_CREDENTIALS, NamenodeConfig, NamenodeOptions, SecureMode};
+use doldam_namenode::{ADMIN_CREDENTIALS, NamenodeConfig, SecureMode};
 use doldam_proto::security::{JoinToken, ServerRole};
 use doldam_runtime::Seams;
 use doldam_runtime::disk::{Disk, write_file_durably};
@@ -93,12 +93,11 @@ impl Tokens {
     pub(in crate::simulation) fn configure(
         &self,
         config: &mut NamenodeConfig,
-        options: &mut NamenodeOptions,
         disk: &dyn Disk,
     ) -> io::Result<()> {
         config.secure = Some(SecureMode::Permissive);
         config.join_token.clone_from(&self.join_token.borrow());
-        options.kerberos_keytab = Some(KEYTAB.into());
+        config.kerberos_keytab = Some(KEYTAB.into());
         write_file_durably(disk, Path::new(KEYTAB), &realm::keytab())
     }
 

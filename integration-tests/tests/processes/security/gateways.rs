@@ -49,7 +49,7 @@ async fn a_forgotten_gateway_enrolls_its_key_again() {
     };
     let credentials = config.dir.join(ADMIN_CREDENTIALS);
     let tasks = BackgroundTasks::default();
-    let namenode = Box::pin(doldam_namenode::run(config, seams.clone(), &tasks)).await.unwrap();
+    let namenode = doldam_namenode::run(config, seams.clone(), &tasks, None).await.unwrap();
     let builder = Client::builder().namenodes([namenode.local_addr()]);
     let admin =
         builder.credentials(Credentials::read(credentials).unwrap()).connect().await.unwrap();

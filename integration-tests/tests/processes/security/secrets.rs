@@ -223,7 +223,7 @@ async fn the_libraries_ignore_a_token_file_by_default() {
         join_token_file: Some(dir.path().join("missing")),
         ..NamenodeConfig::default()
     };
-    let namenode = doldam_namenode::run(config, Seams::system(), &tasks).await.unwrap();
+    let namenode = doldam_namenode::run(config, Seams::system(), &tasks, None).await.unwrap();
     let namenodes = vec![namenode.local_addr().to_owned()];
     let config = DatanodeConfig {
         dirs: vec![dir.path().join("datanode")],

@@ -144,7 +144,7 @@ impl Runner {
             net: Arc::new(net),
             tasks: parts.tasks.clone(),
             runtime: tokio::runtime::Handle::current(),
-            timeout: LINK_TIMEOUT_MIN.max(3 * config.election_timeout.0),
+            timeout: LINK_TIMEOUT_MIN.max(3 * config.election_timeout()),
         };
         let status = PeerStatus {
             cluster_id: identity.cluster.to_bytes(),
@@ -161,14 +161,14 @@ impl Runner {
         let mut runner = Self {
             id: identity.id,
             checkpoints: Checkpoints::start(&setup.options, &parts, now)?,
-            peers: Peers::new(linker.clone(), status, 2 * config.election_timeout.0),
+            peers: Peers::new(linker.clone(), status, 2 * config.election_timeout()),
             role: Arc::clone(&setup.role),
             metrics: setup.group_metrics.clone(),
             options: setup.options.clone(),
             requests: Requests::default(),
             health: Health::new(now, consensus.committed()),
             yielding: Yielding::default(),
-            stalls: Stalls::new(setup.stall_allowance),
+            stalls: Stalls::new(setup.config.fixed_stall_allowance()),
             term: None,
             leading: watch::Sender::new(None),
             is_fetching: Arc::default(),

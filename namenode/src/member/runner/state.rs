@@ -103,7 +103,7 @@ impl Runner {
         let Some((term, number)) = &mut self.term else { return Ok(false) };
         if is_open && term.has_batch() {
             let mut commands = Vec::new();
-            let tick = self.config.election_timeout.0 / ELECTION_TICKS;
+            let tick = self.config.election_timeout() / ELECTION_TICKS;
             term.decide(tick, |command, changes| commands.push(command_data(&command, changes)))?;
             if !commands.is_empty() {
                 let store = self.parts.store.read();

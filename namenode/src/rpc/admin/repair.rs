@@ -130,7 +130,7 @@ impl Context {
             return Err(FsError::InvalidArgument { field, why });
         }
         let bytes_per_sec = match request.bytes_per_sec {
-            0 => self.config.balance_bytes_per_sec.0,
+            0 => self.config.balance_bytes_per_sec(),
             limit => limit,
         };
         Ok(Event::BalanceStarted { threshold_ppm, bytes_per_sec })

@@ -46,7 +46,7 @@ impl Invocation<'_> {
             encrypt_transfer: Some(self.login.is_some()),
             trash_interval: Some(match config.trash_keep.0.as_millis().div_ceil(60_000) {
                 // With 0, the client uses its own `fs.trash.interval`.
-                _ if !self.context.hadoop_trash => 0,
+                _ if !config.hadoop_trash => 0,
                 0 => FOREVER_MINUTES,
                 minutes => minutes.min(FOREVER_MINUTES.into()) as u64,
             }),

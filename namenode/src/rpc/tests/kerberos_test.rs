@@ -343,7 +343,7 @@ async fn refusals_are_reported_by_cause_until_the_keytab_changes() {
     }
     let keytab = dir.path().join("keytab");
     std::fs::write(&keytab, "damaged").unwrap();
-    assert_eq!(site.handle.reload_keytab(&site.options).unwrap_err().setting, "kerberos_keytab");
+    assert_eq!(site.handle.reload_keytab(&site.config).unwrap_err().setting, "kerberos_keytab");
     assert!(report().await.problem.contains("cannot use"));
     site.sign_in("ann@R").await.unwrap();
     // A ticket for the new key makes the namenode read the file.

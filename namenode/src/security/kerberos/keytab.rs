@@ -15,7 +15,6 @@ use tracing::{info, warn};
 
 use super::{Kerberos, shortened};
 use crate::config::{BadSetting, NamenodeConfig};
-use crate::options::NamenodeOptions;
 
 /// The shortest time between two reads that no administrator requested.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
@@ -42,20 +41,16 @@ pub(super) struct Keys {
 }
 
 impl Kerberos {
-    /// Loads the keytab that `options` name. Blocks on the disk.
-    pub(crate) fn load_keytab(
-        &self,
-        config: &NamenodeConfig,
-        options: &NamenodeOptions,
-    ) -> Result<(), BadSetting> {
+    /// Loads the keytab that `config` names. Blocks on the disk.
+    pub(crate) fn load_keytab(&self, config: &NamenodeConfig) -> Result<(), BadSetting> {
         let addresses =
             config.advertise.iter().chain(&config.advertise_external).chain([&config.listen]);
         let hosts =
             addresses.map(|it| it.rsplit_once(':').map_or(it.as_str(), |(host, _port)| host));
         let mut source = self.source.lock();
         *source = Source {
-            path: options.kerberos_keytab.clone(),
-            principal: options.kerberos_principal.clone(),
+            path: config.kerberos_keytab.clone(),
+            principal: config.kerberos_principal.clone(),
             hosts: hosts.map(str::to_owned).collect(),
             refreshed: None,
         };

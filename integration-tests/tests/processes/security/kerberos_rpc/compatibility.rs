@@ -19,7 +19,7 @@ use doldam_integration_tests::cluster::process::{Server, binary, clean_environme
 use doldam_integration_tests::hadoop_client::login::Kerberos;
 use doldam_integration_tests::hadoop_client::realm;
 use doldam_kerberos::testing::Ticket;
-use doldam_namenode::{NamenodeConfig, NamenodeOptions, run_with_options};
+use doldam_namenode::NamenodeConfig;
 use doldam_proto::security::{AccessKey, Secret};
 use doldam_proto::wire::KerberosSignInRequest;
 use doldam_proto::wire::security_service_client::SecurityServiceClient;
@@ -261,14 +261,12 @@ async fn write_the_kerberized_fixture() {
             dir: site.cluster.namenodes[0].dir.clone(),
             listen: site.cluster.address().to_owned(),
             journal_segment_bytes: ByteSize(5 << 20),
+            kerberos_keytab: Some(site.files.path().join("keytab")),
             ..NamenodeConfig::default()
         };
-        let mut options = NamenodeOptions::default();
-        options.kerberos_keytab = Some(site.files.path().join("keytab"));
         let seams = Seams { clock: Arc::new(Ahead(Seams::system().clock)), ..Seams::system() };
         let tasks = BackgroundTasks::default();
-        let _namenode =
-            run_with_options(config, options, seams.clone(), &tasks, None).await.unwrap();
+        let _namenode = doldam_namenode::run(config, seams.clone(), &tasks, None).await.unwrap();
         make_changes(&site, place, seams.clock.wall_ms()).await;
         tasks.shutdown(DEADLINE).await.unwrap();
         let copied = Command::new("cp")

@@ -23,7 +23,7 @@ use crate::callers::PresentedKey;
 use crate::rpc::Context;
 use crate::rpc::entry::guard::KnownKey;
 use crate::rpc::tests::TIMEOUT;
-use crate::{ADMIN_CREDENTIALS, NamenodeConfig, NamenodeHandle, NamenodeOptions, SecureMode};
+use crate::{ADMIN_CREDENTIALS, NamenodeConfig, NamenodeHandle, SecureMode};
 
 pub(super) const HTTP: &str = "HTTP/nn@R";
 pub(super) const PEER: &str = "10.0.0.1:5000";
@@ -47,7 +47,7 @@ impl Clock for TestClock {
 pub(super) struct Site {
     pub(super) handle: NamenodeHandle,
     pub(super) clock: Arc<TestClock>,
-    pub(super) options: NamenodeOptions,
+    pub(super) config: NamenodeConfig,
     admin: Credentials,
     tasks: BackgroundTasks,
 }
@@ -113,18 +113,14 @@ impl Site {
             secure: Some(SecureMode::Required),
             audit_log: Some(dir.join("audit.log")),
             journal_segment_bytes: doldam_runtime::config::ByteSize(5 << 20),
-            ..NamenodeConfig::default()
-        };
-        let options = NamenodeOptions {
             kerberos_keytab: Some(dir.join("keytab")),
-            ..NamenodeOptions::default()
+            ..NamenodeConfig::default()
         };
         let tasks = BackgroundTasks::default();
         let seams = Seams { clock: clock.clone(), ..system };
-        let handle =
-            crate::run_with_options(config, options.clone(), seams, &tasks, None).await.unwrap();
+        let handle = crate::run(config.clone(), seams, &tasks, None).await.unwrap();
         let admin = Credentials::read(dir.join("namenode").join(ADMIN_CREDENTIALS)).unwrap();
-        Self { handle, clock, options, admin, tasks }
+        Self { handle, clock, config, admin, tasks }
     }
 
     pub(super) async fn stop(self) {
