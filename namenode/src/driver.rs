@@ -36,9 +36,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::FsError;
-use doldam_proto::id::{BlockId, ClusterId, Epoch, Generation, JournalIndex, NodeId};
+use doldam_proto::id::{BlockId, ClientId, ClusterId, Epoch, Generation, JournalIndex, NodeId};
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{Caller, Command, Outcome, RequestId};
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::{Caller, Command, HadoopCommand, Outcome, RequestId};
 use doldam_runtime::Seams;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
@@ -332,6 +333,26 @@ impl Driver {
     /// Whether the command `index` is durable.
     pub fn is_durable(&self, index: JournalIndex) -> bool {
         self.shared.progress.durable() >= index
+    }
+
+    /// Waits until all applied changes are durable. The checks of credentials read them without waiting.
+    pub(crate) async fn until_durable(&self) -> Result<(), FsError> {
+        let (current, index) = self.peek(|_| Ok(()));
+        current?;
+        self.durable(index).await
+    }
+
+    /// Proposes the change of a Hadoop client, whose leases belong to `holder`.
+    pub(crate) async fn propose_hadoop(
+        &self,
+        request: Option<RequestId>,
+        caller: Option<Caller>,
+        holder: Option<ClientId>,
+        change: HadoopChange,
+    ) -> Result<Outcome, FsError> {
+        let lease_holder = holder.map(ClientId::to_bytes).unwrap_or_default();
+        let command = HadoopCommand { lease_holder, change: Some(change) };
+        self.submit(request, caller, Change::Hadoop(Box::new(command))).await
     }
 
     /// Returns the rules that a new command follows.

@@ -147,7 +147,7 @@ impl NamenodeHandle {
             Some(engine::invariant::check(&*member.parts.store.read()))
         } else {
             let check = |tables: &dyn engine::tables::Tables| Ok(engine::invariant::check(tables));
-            self.gate.serving().and_then(|serving| serving.context.driver.peek(check).0.ok())
+            self.gate.serving().and_then(|serving| serving.driver.peek(check).0.ok())
         };
         found.into_iter().flatten().map(|found| format!("{found:?}")).collect()
     }

@@ -25,6 +25,7 @@ use tokio::sync::{OnceCell, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::error;
 
+use self::expiry::Sweeper;
 use self::formation::Listed;
 use self::keeper::Keeper;
 use self::port::{PeerNet, Port};
@@ -37,7 +38,7 @@ use crate::engine::records::meta;
 use crate::error::{GroupError, NamenodeError};
 use crate::member::Member;
 use crate::member::lifecycle::{self, Services as _};
-use crate::rpc::{CallerContext, Context, Entry, Gate, HadoopRpc, Services, Serving};
+use crate::rpc::{CallerContext, Entry, Gate, HadoopRpc, Leader, Services, Serving};
 use crate::setup::Setup;
 use crate::succession::Succession;
 use crate::{control, member};
@@ -252,7 +253,7 @@ impl Server {
 /// have no quorum afterwards.
 async fn back_up_before_stop(gate: Arc<Gate>) {
     if let Some(serving) = gate.serving() {
-        return serving.context.backups.before_own_stop().await;
+        return serving.backups.before_own_stop().await;
     }
     let GroupView { members, responder_id: member_id, .. } = gate.role.view();
     let leader = members.iter().find(|member| member.role() == MemberRole::Leader);
@@ -302,15 +303,19 @@ impl lifecycle::Services for Server {
         let cluster_state =
             control::start(inputs, &driver, tasks).await.map_err(NamenodeError::State)?;
         let gate = Arc::clone(&self.gate);
-        let context =
-            Context::new(&self.setup, gate, self.who.clone(), driver, cluster_state, tasks);
-        let context = Arc::new(context);
-        let sweeps = Box::pin(expiry::run(Arc::clone(&context), config.lifecycle_interval.0));
+        let sweeper = Sweeper {
+            driver: driver.clone(),
+            clock: Arc::clone(&seams.clock),
+            who: self.who.clone(),
+        };
+        let leader = Leader::new(&self.setup, gate, self.who.clone(), driver, cluster_state, tasks);
+        let serving = Serving::new(leader, tasks);
+        let sweeps = Box::pin(expiry::run(sweeper, config.lifecycle_interval.0));
         let stopping = tasks.stopping();
         tasks.spawn("lifecycle", async move {
             _ = stopping.run_until_cancelled(sweeps).await;
         });
-        self.gate.start_serving(Serving::new(context, tasks));
+        self.gate.start_serving(serving);
         Ok(())
     }
 

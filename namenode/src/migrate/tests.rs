@@ -109,7 +109,7 @@ async fn until<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
 /// Returns the membership of the member that serves, if any does, and checks that it has the fixture's files.
 fn served(members: &[Running]) -> Option<Membership> {
     let serving = members.iter().find_map(|member| member.handle.gate.serving())?;
-    let (found, _) = serving.context.driver.peek(|tables| {
+    let (found, _) = serving.driver.peek(|tables| {
         for path in ["/data/renamed", "/data/written-after-the-checkpoint"] {
             assert!(view::stat_if_exists(tables, &FsPath::parse(path).unwrap())?.is_some());
         }

@@ -11,6 +11,8 @@ pub(super) mod member_service;
 pub(super) mod node_mode;
 pub(super) mod open_files;
 pub(super) mod repair;
+pub(super) mod report;
 pub(super) mod retirement;
+pub(super) mod safe_mode;
 mod scaling;
 pub(super) mod security_service;

@@ -6,6 +6,7 @@ pub(super) mod catch_up;
 pub(super) mod client_service;
 pub(super) mod entries;
 pub(super) mod erasure;
+pub(super) mod files;
 pub(super) mod locate;
 pub(super) mod objects;
 pub(super) mod policy;

@@ -28,6 +28,7 @@ mod write;
 mod xattr;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
@@ -38,22 +39,43 @@ use doldam_proto::id::ClientId;
 use doldam_proto::path::{FsPath, PathError};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
-use doldam_proto::wire::{Caller, Command, HadoopCommand, Outcome, RequestId};
+use doldam_proto::wire::{Caller, Command, Outcome, RequestId};
+use doldam_runtime::Seams;
 use doldam_runtime::net::BoxFuture;
 use parking_lot::RwLock;
 use prost::Message;
-use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::connection::HadoopRpc;
-use self::locations::DatanodeHosts;
-pub(super) use self::service::HadoopApi;
+pub(super) use self::locations::DatanodeHosts;
+pub(super) use self::service::{HadoopApi, Pipelines};
 use self::slow_calls::SlowCalls;
-use super::Context;
 use super::entry::guard::token_cannot;
+use crate::audit::AuditLog;
+use crate::callers::Callers;
 use crate::callers::{Derivation, PresentedKey, own_client_id};
+use crate::config::NamenodeConfig;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::tables::Tables;
+use crate::metrics::Metrics;
+use crate::role::Role;
+use crate::rpc::admin::fsck::Fsck;
+use crate::rpc::admin::report::Reports;
+use crate::rpc::admin::security_service::Logins;
+use crate::rpc::client::catch_up::DeferredFlushes;
+use crate::rpc::client::erasure::ErasurePolicies;
+use crate::rpc::client::files::Files;
+use crate::rpc::client::tokens::BlockTokens;
+use crate::rpc::client::write::Writes;
+use crate::rpc::client::write::lease_takeover::LeaseTakeover;
+use crate::rpc::client::write::placement::Placer;
+use crate::rpc::first_datanode::FirstDatanode;
+use crate::rpc::responder::Responder;
+use crate::rpc::tail_rewrites::TailRewrites;
+use crate::rpc::{Gate, Leader, Parts};
 
 /// The top-level directory under which HDFS offers special views of the namespace.
 const RESERVED: &str = ".reserved";
@@ -98,21 +120,75 @@ pub trait DataMover: Send + Sync + 'static {
     }
 }
 
-/// The leader's in-memory state for serving Hadoop clients.
-#[derive(Default)]
-pub(super) struct HadoopState {
-    pub(super) hosts: RwLock<DatanodeHosts>,
-    /// Notified when a datanode has flushed or committed a block.
-    reported: Notify,
+/// What the calls of Hadoop clients may use.
+pub(in crate::rpc) struct HadoopContext {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+    config: Arc<NamenodeConfig>,
+    seams: Seams,
+    metrics: Arc<Metrics>,
+    role: Arc<Role>,
+    gate: Arc<Gate>,
+    callers: Arc<Callers>,
+    audit: Option<Arc<AuditLog>>,
+    stopping: CancellationToken,
+    first_datanode: Arc<FirstDatanode>,
+    hosts: Arc<RwLock<DatanodeHosts>>,
+    responder: Arc<Responder>,
+    tokens: Arc<BlockTokens>,
+    placer: Arc<Placer>,
+    flushes: Arc<DeferredFlushes>,
+    takeover: Arc<LeaseTakeover>,
+    tail_rewrites: Arc<TailRewrites>,
+    writes: Arc<Writes>,
+    erasure: Arc<ErasurePolicies>,
+    files: Arc<Files>,
+    reports: Arc<Reports>,
+    fsck: Arc<Fsck>,
+    logins: Arc<Logins>,
+    pipelines: Arc<Pipelines>,
     /// Held while `saveNamespace` writes a backup.
     saving: tokio::sync::Mutex<()>,
     slow_calls: SlowCalls,
-    waiting_reports: fan_out::WaitingReports,
+}
+
+impl HadoopContext {
+    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+            seams: leader.seams.clone(),
+            metrics: Arc::clone(&leader.metrics),
+            role: Arc::clone(&leader.role),
+            gate: Arc::clone(&leader.gate),
+            callers: Arc::clone(&leader.callers),
+            audit: leader.audit.clone(),
+            stopping: leader.stopping.clone(),
+            first_datanode: Arc::clone(&leader.first_datanode),
+            hosts: Arc::clone(&leader.hosts),
+            responder: Arc::clone(&parts.responder),
+            tokens: Arc::clone(&parts.tokens),
+            placer: Arc::clone(&parts.placer),
+            flushes: Arc::clone(&parts.flushes),
+            takeover: Arc::clone(&parts.takeover),
+            tail_rewrites: Arc::clone(&parts.tail_rewrites),
+            writes: Arc::clone(&parts.writes),
+            erasure: Arc::clone(&parts.erasure),
+            files: Arc::clone(&parts.files),
+            reports: Arc::clone(&parts.reports),
+            fsck: Arc::clone(&parts.fsck),
+            logins: Arc::clone(&parts.logins),
+            pipelines: Arc::clone(&parts.pipelines),
+            saving: tokio::sync::Mutex::default(),
+            slow_calls: SlowCalls::default(),
+        }
+    }
 }
 
 /// One call of a Hadoop client.
 struct Invocation<'a> {
-    context: &'a Context,
+    context: &'a HadoopContext,
     caller: Caller,
     /// The key in the retry cache, which identifies retries of this call.
     request: Option<RequestId>,
@@ -227,27 +303,6 @@ pub(super) fn common(change: Change) -> HadoopChange {
     HadoopChange::Common(Box::new(Command { change: Some(change), ..Command::default() }))
 }
 
-impl Context {
-    /// Waits until all applied changes are durable. The checks of credentials read them without waiting.
-    async fn until_durable(&self) -> Result<(), FsError> {
-        let (current, index) = self.driver.peek(|_| Ok(()));
-        current?;
-        self.driver.durable(index).await
-    }
-
-    pub(super) async fn propose_hadoop(
-        &self,
-        request: Option<RequestId>,
-        caller: Option<Caller>,
-        holder: Option<ClientId>,
-        change: HadoopChange,
-    ) -> Result<Outcome, FsError> {
-        let lease_holder = holder.map(ClientId::to_bytes).unwrap_or_default();
-        let command = HadoopCommand { lease_holder, change: Some(change) };
-        self.driver.submit(request, caller, Change::Hadoop(Box::new(command))).await
-    }
-}
-
 impl Invocation<'_> {
     /// Fails unless the caller is a superuser. `what` describes the operation.
     fn require_superuser(&self, what: &str) -> Result<(), FsError> {
@@ -292,6 +347,7 @@ impl Invocation<'_> {
         change: HadoopChange,
     ) -> Result<Outcome, FsError> {
         self.context
+            .driver
             .propose_hadoop(self.request.clone(), Some(self.caller.clone()), holder, change)
             .await
     }
@@ -308,6 +364,9 @@ impl Invocation<'_> {
         client_name: &str,
         change: HadoopChange,
     ) -> Result<Outcome, FsError> {
-        self.context.propose_hadoop(None, None, Some(self.lease_holder(client_name)), change).await
+        self.context
+            .driver
+            .propose_hadoop(None, None, Some(self.lease_holder(client_name)), change)
+            .await
     }
 }

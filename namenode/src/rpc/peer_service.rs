@@ -24,7 +24,7 @@ use tracing::info;
 use super::check_text;
 use super::entry::gate::Gate;
 use crate::backup::BackupStream;
-use crate::config::address::{configured, is_connectable, is_loopback};
+use crate::config::address::{is_connectable, is_loopback};
 use crate::engine::features::FEATURE_LEVEL;
 use crate::engine::membership::refusal;
 use crate::engine::succession::Witness;
@@ -67,8 +67,8 @@ impl PeerApi {
     }
 
     async fn admit(&self, request: JoinRequest) -> Result<JoinResponse, FsError> {
-        let context = Arc::clone(&self.gate.leader().await?.context);
-        let ours = context.driver.cluster_id();
+        let serving = self.gate.leader().await?;
+        let ours = serving.driver.cluster_id();
         let theirs = ClusterId::from_slice(&request.cluster_id)
             .ok_or_else(|| invalid("cluster_id", "not 16 bytes"))?;
         if theirs != ours {
@@ -90,7 +90,9 @@ impl PeerApi {
         let member = self.gate.member();
         let own = match &member {
             Some(member) => member.identity.address.clone(),
-            None => configured(&context.config, &context.local_addr)
+            None => serving
+                .configured_address
+                .clone()
                 .unwrap_or_else(|| request.contacted_address.clone()),
         };
         if is_loopback(&own) != is_loopback(&request.address) {
@@ -155,8 +157,8 @@ impl PeerApi {
         let snapshot = if let Some(checkpoint) = member.checkpoint_for(id)? {
             checkpoint
         } else {
-            let context = Arc::clone(&self.gate.leader().await?.context);
-            BackupStream::start(&context.driver, context.seams.clock.wall_ms()).await?
+            let serving = self.gate.leader().await?;
+            BackupStream::start(&serving.driver, member.parts.seams.clock.wall_ms()).await?
         };
         let index = snapshot.info().index.0;
         info!(index, "sending a snapshot");

@@ -10,19 +10,32 @@ use doldam_proto::path::FsPath;
 use doldam_runtime::tasks::spawn_detached;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use super::Context;
+use crate::rpc::{Gate, Leader};
 
 /// The most rewrites that run or wait at a time.
 const REWRITES_MAX: usize = 256;
 
 type Outcome = watch::Receiver<Option<Result<(), FsError>>>;
 
-/// The rewrites in progress, by user and path.
-#[derive(Default)]
-pub(super) struct TailRewrites(Arc<Mutex<BTreeMap<(String, String), Outcome>>>);
+/// Rewrites the last blocks of erasure-coded files before an append.
+pub(in crate::rpc) struct TailRewrites {
+    gate: Arc<Gate>,
+    stopping: CancellationToken,
+    /// The rewrites in progress, by user and path.
+    running: Arc<Mutex<BTreeMap<(String, String), Outcome>>>,
+}
 
-impl Context {
+impl TailRewrites {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        Self {
+            gate: Arc::clone(&leader.gate),
+            stopping: leader.stopping.clone(),
+            running: Arc::default(),
+        }
+    }
+
     /// Rewrites the last block of a file. Returns why the append must start over, or why it has failed.
     pub(super) async fn rewrite_tail(&self, user: &str, path: &FsPath) -> FsError {
         let rewritten = async {
@@ -36,12 +49,12 @@ impl Context {
 
     /// Whether the file is being rewritten for `user`. It is then open, and its last block is a new one.
     pub(super) fn is_rewriting(&self, user: &str, path: &FsPath) -> bool {
-        self.tail_rewrites.0.lock().contains_key(&(user.to_owned(), path.to_string()))
+        self.running.lock().contains_key(&(user.to_owned(), path.to_string()))
     }
 
     fn join_rewrite(&self, user: &str, path: &FsPath) -> Result<Outcome, FsError> {
-        let (mover, key) = (Arc::clone(self.mover()?), (user.to_owned(), path.to_string()));
-        let mut running = self.tail_rewrites.0.lock();
+        let (mover, key) = (Arc::clone(self.gate.mover()?), (user.to_owned(), path.to_string()));
+        let mut running = self.running.lock();
         if let Some(outcome) = running.get(&key) {
             return Ok(outcome.clone());
         }
@@ -51,7 +64,7 @@ impl Context {
         }
         let (sender, outcome) = watch::channel(None);
         running.insert(key.clone(), outcome.clone());
-        let (all, stopping) = (Arc::clone(&self.tail_rewrites.0), self.stopping.clone());
+        let (all, stopping) = (Arc::clone(&self.running), self.stopping.clone());
         spawn_detached("tail rewrite", async move {
             let result = stopping.run_until_cancelled(mover.reopen(&key.0, &key.1)).await;
             all.lock().remove(&key);

@@ -15,16 +15,18 @@ use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::{
     AbortUpload, Caller, ExpireFile, Lifecycle, ObjectCommand, ObjectName, UserRecord,
 };
+use doldam_runtime::clock::Clock;
 use futures::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::audit::{AuditPaths, Origin};
+use crate::driver::Driver;
 use crate::engine::namespace::object::lifecycle;
 use crate::engine::namespace::view;
 use crate::engine::records::{meta, security};
 use crate::metrics::Method;
-use crate::rpc::Context;
+use crate::rpc::CallerContext;
 
 /// The longest wait for a leader's first sweep, so that restarts cannot postpone it forever.
 const FIRST_WAIT_MAX: Duration = Duration::from_mins(1);
@@ -32,8 +34,15 @@ const FIRST_WAIT_MAX: Duration = Duration::from_mins(1);
 const PAGE_ENTRIES: usize = 128;
 const PAGE_PAUSE: Duration = Duration::from_millis(2);
 
+/// What the sweeps may use.
+pub(super) struct Sweeper {
+    pub(super) driver: Driver,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) who: CallerContext,
+}
+
 /// Sweeps all directories that have rules, with a pause of `interval` between two rounds.
-pub(super) async fn run(context: Arc<Context>, interval: Duration) {
+pub(super) async fn run(sweeper: Sweeper, interval: Duration) {
     let mut wait = interval.min(FIRST_WAIT_MAX);
     while !wait.is_zero() {
         sleep(wait).await;
@@ -41,15 +50,15 @@ pub(super) async fn run(context: Arc<Context>, interval: Duration) {
         let mut last = InodeId(0);
         // A read fails only if this namenode is stopping, or no longer leads.
         while let Ok(Some(id)) =
-            context.driver.read(|tables| Ok(meta::next_lifecycle(tables, last)?)).await
+            sweeper.driver.read(|tables| Ok(meta::next_lifecycle(tables, last)?)).await
         {
             last = id;
-            let path = context.driver.read(|tables| Ok(view::path_of(tables, id)?)).await;
+            let path = sweeper.driver.read(|tables| Ok(view::path_of(tables, id)?)).await;
             let Some(path) = path.ok().flatten().and_then(|it| FsPath::parse(&it).ok()) else {
                 continue;
             };
             if !is_in_trash(&path) && hadoop_trash_user(&path).is_none() {
-                Sweep { context: &context, id, path, expired: 0, refused: 0, cause: None }
+                Sweep { sweeper: &sweeper, id, path, expired: 0, refused: 0, cause: None }
                     .run()
                     .await;
             }
@@ -59,7 +68,7 @@ pub(super) async fn run(context: Arc<Context>, interval: Duration) {
 
 /// The sweep of one directory.
 struct Sweep<'a> {
-    context: &'a Context,
+    sweeper: &'a Sweeper,
     id: InodeId,
     path: FsPath,
     expired: u64,
@@ -83,7 +92,7 @@ impl Sweep<'_> {
     /// Returns the current rules, after the pause between two pages.
     async fn rules(&self) -> Result<Lifecycle, FsError> {
         sleep(PAGE_PAUSE).await;
-        let rules = self.context.driver.read(|tables| {
+        let rules = self.sweeper.driver.read(|tables| {
             let has_moved =
                 view::path_of(tables, self.id)?.is_none_or(|it| it != self.path.as_str());
             if has_moved || view::is_in_safe_mode(tables)? {
@@ -95,7 +104,7 @@ impl Sweep<'_> {
     }
 
     async fn caller(&self, user: &str) -> Result<Caller, FsError> {
-        let Context { driver, callers, .. } = self.context;
+        let Sweeper { driver, who: CallerContext { callers, .. }, .. } = self.sweeper;
         let found = driver.read(|tables| {
             if security::get(tables)?.is_some_and(|it| it.required) {
                 return Ok((security::possible_user(tables, user)?, true));
@@ -139,11 +148,11 @@ impl Sweep<'_> {
         loop {
             let Lifecycle { rules, user } = self.rules().await?;
             let page = self
-                .context
+                .sweeper
                 .driver
                 .read(|tables| view::walk(tables, top, cursor, PAGE_ENTRIES))
                 .await?;
-            let now_ms = self.context.seams.clock.wall_ms();
+            let now_ms = self.sweeper.clock.wall_ms();
             let mut due = Vec::new();
             for file in &page.files {
                 if let Some(key) = self.key_of(&file.path)
@@ -175,12 +184,12 @@ impl Sweep<'_> {
             }
             let caller = self.caller(&user).await?;
             let page = self
-                .context
+                .sweeper
                 .driver
                 .read(|tables| view::uploads_below(tables, &caller, &self.path, &from))
                 .await?;
             for upload in page.uploads {
-                let age_ms = self.context.seams.clock.wall_ms().saturating_sub(upload.created_ms);
+                let age_ms = self.sweeper.clock.wall_ms().saturating_sub(upload.created_ms);
                 let path = format!("{}/{}", upload.bucket, upload.key);
                 if self
                     .key_of(&path)
@@ -203,7 +212,7 @@ impl Sweep<'_> {
 
     /// Runs `commands` concurrently. One that is refused does not stop the sweep, and the next sweep finds it again.
     async fn submit(&mut self, caller: &Caller, commands: Vec<ObjectCommand>) {
-        let Context { driver, audit, .. } = self.context;
+        let Sweeper { driver, who: CallerContext { audit, .. }, .. } = self.sweeper;
         let submit = |command: ObjectCommand| async move {
             let is_file = matches!(command.change, Some(ObjectChange::ExpireFile(_)));
             let begun = audit.as_ref().map(|audit| {

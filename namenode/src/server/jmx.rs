@@ -42,7 +42,7 @@ async fn respond(State(gate): State<Arc<Gate>>, RawQuery(query): RawQuery) -> Re
     };
     // A leader that has lost its quorum must not call itself active.
     let report = match gate.serving() {
-        Some(serving) => serving.context.confirmed_report().await.ok(),
+        Some(serving) => serving.reports.confirmed_report().await.ok(),
         None => None,
     };
     let mut found = Vec::new();

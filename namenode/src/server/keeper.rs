@@ -212,7 +212,7 @@ impl Keeper {
             kerberos.refresh_keytab().await;
         }
         let Some(serving) = self.gate.serving() else { return Ok(()) };
-        Ok(kerberos.delete_expired(&serving.context.driver).await?)
+        Ok(kerberos.delete_expired(&serving.driver).await?)
     }
 
     async fn forget_gateways(&self) -> Result<(), SecurityError> {
@@ -221,7 +221,7 @@ impl Keeper {
             this.absences.clear();
             return Ok(());
         };
-        Ok(this.forget_absent_gateways(&serving.context.driver).await?)
+        Ok(this.forget_absent_gateways(&serving.driver).await?)
     }
 
     async fn measure_expiries(&self) -> Result<(), SecurityError> {
@@ -232,7 +232,7 @@ impl Keeper {
         };
         let lifetime_ms = this.config.certificate_lifetime.0.as_millis() as u64;
         let now_ms = this.seams.clock.wall_ms();
-        Ok(this.expiries.measure(&serving.context.driver, lifetime_ms, now_ms).await?)
+        Ok(this.expiries.measure(&serving.driver, lifetime_ms, now_ms).await?)
     }
 
     /// Revokes the namenodes that are not group members now, and were not at the previous call either. `former` carries
@@ -244,7 +244,7 @@ impl Keeper {
         else {
             return Ok(());
         };
-        let driver = &serving.context.driver;
+        let driver = &serving.driver;
         let own = authority::key_id(&this.identity.public_key().await?);
         let servers = driver.read(|tables| Ok(security::servers(tables)?)).await?;
         let members = self.gate.role.namenodes();
@@ -267,7 +267,7 @@ impl Keeper {
     async fn round(&self) -> Result<(), SecurityError> {
         let mut enrollment = self.enrollment.lock().await;
         if let Some(serving) = self.gate.serving() {
-            return self.lead(&mut enrollment, &serving.context.driver, false).await;
+            return self.lead(&mut enrollment, &serving.driver, false).await;
         }
         let Some(member) = self.gate.member() else { return Ok(()) };
         let (this, address) = (&self.gate.role.security, member.identity.address.clone());

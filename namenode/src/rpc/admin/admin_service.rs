@@ -3,25 +3,63 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use doldam_proto::wire;
 use doldam_proto::wire::admin_service_server::AdminService;
-use doldam_proto::wire::command::Change;
-use doldam_proto::{FsError, wire};
+use doldam_runtime::Seams;
 use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::fsck;
+use super::fsck::Fsck;
+use super::node_mode::NodeAdmin;
+use super::repair::Controls;
+use super::report::Reports;
 use super::retirement::KeyRemoval;
 use crate::audit::streamed::StreamedCall;
+use crate::callers::Callers;
 use crate::callers::User;
+use crate::driver::Driver;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::tables::Tables;
+use crate::metrics::Metrics;
 use crate::metrics::{CallOutcome, Method};
-use crate::rpc::Context;
+use crate::rpc::admin::safe_mode::set_safe_mode;
+use crate::rpc::datanode::restore_guard::RestoreGuard;
+use crate::rpc::responder::Responder;
 use crate::rpc::service::service;
+use crate::rpc::{Leader, Parts};
 
 /// Implements the gRPC `AdminService`.
-pub(in crate::rpc) struct AdminApi(pub(in crate::rpc) Arc<Context>);
+pub(in crate::rpc) struct AdminApi {
+    driver: Driver,
+    seams: Seams,
+    metrics: Arc<Metrics>,
+    callers: Arc<Callers>,
+    responder: Arc<Responder>,
+    restore_guard: Arc<RestoreGuard>,
+    reports: Arc<Reports>,
+    controls: Controls,
+    nodes: NodeAdmin,
+    fsck: Arc<Fsck>,
+}
+
+impl AdminApi {
+    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            seams: leader.seams.clone(),
+            metrics: Arc::clone(&leader.metrics),
+            callers: Arc::clone(&leader.callers),
+            responder: Arc::clone(&parts.responder),
+            restore_guard: Arc::clone(&parts.restore_guard),
+            reports: Arc::clone(&parts.reports),
+            controls: Controls::new(leader, parts),
+            nodes: NodeAdmin::new(leader, parts),
+            fsck: Arc::clone(&parts.fsck),
+        }
+    }
+}
 
 type FsckStream = Pin<Box<dyn Stream<Item = Result<wire::FsckFile, Status>> + Send>>;
 
@@ -33,7 +71,7 @@ service!(
             &self,
             _request: Request<wire::ReportRequest>,
         ) -> Result<Response<wire::ReportResponse>, Status> {
-            self.0.answer(Method::Report, self.0.report()).await
+            self.responder.answer(Method::Report, self.reports.report()).await
         }
 
         async fn fsck(
@@ -41,22 +79,22 @@ service!(
             request: Request<wire::FsckRequest>,
         ) -> Result<Response<FsckStream>, Status> {
             let caller = match restricted_user(&request).cloned() {
-                Some(caller) => Some(self.0.callers.complete(caller).await?),
+                Some(caller) => Some(self.callers.complete(caller).await?),
                 None => None,
             };
             let request = request.into_inner();
-            let started = self.0.seams.clock.now();
+            let started = self.seams.clock.now();
             let path = view::parse_path(&request.path)?;
-            self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
+            self.responder.confirmed(Method::Fsck, self.driver.ticket(), Ok(())).await?;
             if let Some(caller) = &caller {
                 let check = |tables: &dyn Tables| {
                     access::check(tables, caller, Protocol::Native, Operation::Read, &path)
                 };
-                self.0.driver.read(check).await?;
+                self.driver.read(check).await?;
             }
-            let metrics = Arc::clone(&self.0.metrics);
-            let clock = Arc::clone(&self.0.seams.clock);
-            let files = fsck::files(Arc::clone(&self.0), caller, path, request);
+            let metrics = Arc::clone(&self.metrics);
+            let clock = Arc::clone(&self.seams.clock);
+            let files = fsck::files(Arc::clone(&self.fsck), caller, path, request);
             let audited = Arc::new(StreamedCall::default());
             let call = Arc::clone(&audited);
             let files = files.map(move |file| {
@@ -76,17 +114,17 @@ service!(
             &self,
             request: Request<wire::RepairRequest>,
         ) -> Result<Response<wire::RepairResponse>, Status> {
-            self.0.answer(Method::Repair, self.0.repair(request.into_inner())).await
+            self.responder.answer(Method::Repair, self.reports.repair(request.into_inner())).await
         }
 
         async fn activity(
             &self,
             request: Request<wire::ActivityRequest>,
         ) -> Result<Response<wire::ActivityResponse>, Status> {
-            let clock = &self.0.seams.clock;
+            let clock = &self.seams.clock;
             let whole_day = request.get_ref().whole_day;
-            let report = self.0.metrics.activity.lock().report(clock.now(), clock.wall_ms(), whole_day);
-            self.0.answer(Method::Activity, std::future::ready(Ok(report))).await
+            let report = self.metrics.activity.lock().report(clock.now(), clock.wall_ms(), whole_day);
+            self.responder.answer(Method::Activity, std::future::ready(Ok(report))).await
         }
 
         async fn explain(
@@ -95,9 +133,9 @@ service!(
         ) -> Result<Response<wire::ExplainResponse>, Status> {
             let (metadata, extensions, request) = request.into_parts();
             let answer = async {
-                self.0.explain(self.0.callers.of_call(&metadata, &extensions).await?, request).await
+                self.reports.explain(self.callers.of_call(&metadata, &extensions).await?, request).await
             };
-            self.0.answer(Method::Explain, answer).await
+            self.responder.answer(Method::Explain, answer).await
         }
 
         async fn set_node_mode(
@@ -105,13 +143,13 @@ service!(
             request: Request<wire::SetNodeModeRequest>,
         ) -> Result<Response<wire::SetNodeModeResponse>, Status> {
             let answer = async {
-                self.0
+                self
                     .callers
                     .check_superuser(&request, "change the service state of datanodes")
                     .await?;
-                self.0.set_node_mode(request.into_inner()).await
+                self.nodes.set_node_mode(request.into_inner()).await
             };
-            self.0.answer(Method::SetNodeMode, answer).await
+            self.responder.answer(Method::SetNodeMode, answer).await
         }
 
         async fn balance(
@@ -122,11 +160,11 @@ service!(
                 if request.get_ref().action() != wire::balance_request::Action::Unspecified
                     || request.get_ref().automatic.is_some()
                 {
-                    self.0.callers.check_superuser(&request, "start or stop balancing").await?;
+                    self.callers.check_superuser(&request, "start or stop balancing").await?;
                 }
-                self.0.balance(request.into_inner()).await
+                self.controls.balance(request.into_inner()).await
             };
-            self.0.answer(Method::Balance, answer).await
+            self.responder.answer(Method::Balance, answer).await
         }
 
         async fn discard_unknown(
@@ -135,10 +173,10 @@ service!(
         ) -> Result<Response<wire::DiscardUnknownResponse>, Status> {
             let answer = async {
                 let what = "discard unknown replicas";
-                self.0.callers.check_superuser(&request, what).await?;
-                self.0.discard_unknown().await
+                self.callers.check_superuser(&request, what).await?;
+                self.restore_guard.discard_unknown().await
             };
-            self.0.answer(Method::DiscardUnknown, answer).await
+            self.responder.answer(Method::DiscardUnknown, answer).await
         }
 
         async fn forget_node(
@@ -146,10 +184,10 @@ service!(
             request: Request<wire::ForgetNodeRequest>,
         ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
             let answer = async {
-                self.0.callers.check_superuser(&request, "forget datanodes").await?;
-                self.0.forget_node(request.into_inner(), KeyRemoval::Revoke).await
+                self.callers.check_superuser(&request, "forget datanodes").await?;
+                self.nodes.forget_node(request.into_inner(), KeyRemoval::Revoke).await
             };
-            self.0.answer(Method::ForgetNode, answer).await
+            self.responder.answer(Method::ForgetNode, answer).await
         }
 
         async fn scale_nodes(
@@ -157,10 +195,10 @@ service!(
             request: Request<wire::ScaleNodesRequest>,
         ) -> Result<Response<wire::ScaleNodesResponse>, Status> {
             let answer = async {
-                self.0.callers.check_superuser(&request, "scale datanodes").await?;
-                self.0.scale_nodes(request.into_inner()).await
+                self.callers.check_superuser(&request, "scale datanodes").await?;
+                self.nodes.scale_nodes(request.into_inner()).await
             };
-            self.0.answer(Method::ScaleNodes, answer).await
+            self.responder.answer(Method::ScaleNodes, answer).await
         }
 
         async fn resume_repair(
@@ -168,10 +206,10 @@ service!(
             request: Request<wire::ResumeRepairRequest>,
         ) -> Result<Response<wire::ResumeRepairResponse>, Status> {
             let answer = async {
-                self.0.callers.check_superuser(&request, "end a repair pause").await?;
-                self.0.resume_repair().await
+                self.callers.check_superuser(&request, "end a repair pause").await?;
+                self.controls.resume_repair().await
             };
-            self.0.answer(Method::ResumeRepair, answer).await
+            self.responder.answer(Method::ResumeRepair, answer).await
         }
 
         async fn set_safe_mode(
@@ -179,10 +217,10 @@ service!(
             request: Request<wire::SetSafeModeRequest>,
         ) -> Result<Response<wire::SetSafeModeResponse>, Status> {
             let answer = async {
-                self.0.callers.check_superuser(&request, "enter or leave safe mode").await?;
-                self.0.set_safe_mode(request.get_ref().on).await.map(|()| wire::SetSafeModeResponse {})
+                self.callers.check_superuser(&request, "enter or leave safe mode").await?;
+                set_safe_mode(&self.driver, request.get_ref().on).await.map(|()| wire::SetSafeModeResponse {})
             };
-            self.0.answer(Method::SetSafeMode, answer).await
+            self.responder.answer(Method::SetSafeMode, answer).await
         }
 
         async fn change_disk(
@@ -190,10 +228,10 @@ service!(
             request: Request<wire::ChangeDiskRequest>,
         ) -> Result<Response<wire::ChangeDiskResponse>, Status> {
             let answer = async {
-                self.0.callers.check_superuser(&request, "add or drain disks").await?;
-                self.0.change_disk(request.into_inner()).await
+                self.callers.check_superuser(&request, "add or drain disks").await?;
+                self.nodes.change_disk(request.into_inner()).await
             };
-            self.0.answer(Method::ChangeDisk, answer).await
+            self.responder.answer(Method::ChangeDisk, answer).await
         }
 
         async fn recover_lease(
@@ -201,10 +239,10 @@ service!(
             request: Request<wire::RecoverLeaseRequest>,
         ) -> Result<Response<wire::RecoverLeaseResponse>, Status> {
             let answer = async {
-                self.0.callers.check_superuser(&request, "take a lease from its writer").await?;
-                self.0.recover_lease(request.into_inner()).await
+                self.callers.check_superuser(&request, "take a lease from its writer").await?;
+                self.controls.recover_lease(request.into_inner()).await
             };
-            self.0.answer(Method::RecoverLease, answer).await
+            self.responder.answer(Method::RecoverLease, answer).await
         }
 
         async fn list_managed(
@@ -213,99 +251,15 @@ service!(
         ) -> Result<Response<wire::ListManagedResponse>, Status> {
             let (metadata, extensions, request) = request.into_parts();
             let answer = async {
-                self.0
-                    .list_managed(self.0.callers.of_call(&metadata, &extensions).await?, request)
+                self.reports.list_managed(self.callers.of_call(&metadata, &extensions).await?, request)
                     .await
             };
-            self.0.answer(Method::ListManaged, answer).await
+            self.responder.answer(Method::ListManaged, answer).await
         }
     }
 );
 
-impl Context {
-    pub(in crate::rpc) async fn is_in_safe_mode(&self) -> Result<bool, FsError> {
-        self.driver.read(|tables| Ok(view::is_in_safe_mode(tables)?)).await
-    }
-
-    pub(in crate::rpc) async fn set_safe_mode(&self, on: bool) -> Result<(), FsError> {
-        if self.is_in_safe_mode().await? != on {
-            self.driver.propose(None, Change::SetSafeMode(wire::SetSafeModeCommand { on })).await?;
-            tracing::warn!(on, "an administrator changed safe mode");
-        }
-        Ok(())
-    }
-
-    /// Returns the cluster report once a quorum has confirmed that this namenode is the leader.
-    pub(crate) async fn confirmed_report(&self) -> Result<wire::ReportResponse, FsError> {
-        let ticket = self.driver.ticket();
-        self.confirmed(Method::Report, ticket, self.report().await).await
-    }
-
-    pub(in crate::rpc) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
-        let was_complete = self.cluster_state.is_complete();
-        let read = self.driver.read(|tables| {
-            Ok((view::totals(tables)?, self.cluster_state.block_counts(&self.driver, tables)?))
-        });
-        let (totals, counts) = read.await?;
-        let repair = self.cluster_state.repair();
-        let now = self.cluster_state.now();
-        let datanodes = self.reports_of(|_| true).await?;
-        let unknown_replicas = self.unknown_replicas().await?;
-        let replaced = self.replaced_datanodes().await?;
-        let open_files = self.open_files().await?;
-        let disk = self.metrics.last_disk_space();
-        let sum = |of: fn(&wire::DatanodeReport) -> u64| -> u64 {
-            datanodes
-                .iter()
-                .filter(|node| !is_dead(node))
-                .fold(0, |sum: u64, node| sum.saturating_add(of(node)))
-        };
-        Ok(wire::ReportResponse {
-            cluster_id: self.driver.cluster_id().to_bytes(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime_ms: now.as_millis() as u64,
-            files: totals.files,
-            directories: totals.directories,
-            blocks: totals.blocks,
-            under_replicated: counts.under_replicated,
-            corrupt: counts.corrupt,
-            missing: counts.missing,
-            repairs_running: repair.running as u64,
-            repairs_waiting: repair.waiting as u64,
-            capacity: sum(|node| node.capacity),
-            used: sum(|node| node.used),
-            available: sum(|node| node.available),
-            repair_paused: repair.paused,
-            journal_sync_us: self.metrics.recent_journal_us(self.seams.clock.now()),
-            calls: self.metrics.calls_of_clients(),
-            unknown_replicas,
-            namenode_capacity: disk.total,
-            namenode_available: disk.available,
-            refused: self.refused_datanodes(),
-            replaced,
-            erasure: self.driver.read(|tables| self.erasure_report(tables)).await?,
-            group: Some(self.gate.role.view()),
-            open_files: Some(open_files),
-            incomplete: !was_complete || !self.cluster_state.is_complete(),
-            auto_balance: self.balances_automatically().await?,
-            safe_mode: self.is_in_safe_mode().await?,
-            blocking_files: self.blocking_files(&datanodes).await?,
-            audit_failure: self
-                .audit
-                .as_ref()
-                .and_then(|audit| audit.failure())
-                .unwrap_or_default(),
-            backups: Some(self.backups.report()),
-            datanodes,
-        })
-    }
-}
-
 /// Returns the caller if it is an authenticated user but not a superuser.
 fn restricted_user<Q>(request: &Request<Q>) -> Option<&wire::Caller> {
     request.extensions().get::<User>().map(|user| &user.caller).filter(|caller| !caller.superuser)
-}
-
-fn is_dead(node: &wire::DatanodeReport) -> bool {
-    node.node.as_ref().is_some_and(|node| node.state() == wire::NodeState::Dead)
 }

@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::node_mode::NodeAdmin;
 use super::node_mode::find;
-use crate::rpc::{Context, check_text};
+use crate::rpc::check_text;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,7 +44,7 @@ impl DiskOrders {
     }
 }
 
-impl Context {
+impl NodeAdmin {
     pub(super) async fn change_disk(
         &self,
         request: wire::ChangeDiskRequest,

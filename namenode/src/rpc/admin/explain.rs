@@ -1,7 +1,5 @@
 //! The `Explain` call, which reports each block of a file with its replica locations, placement and repair status.
 
-use std::sync::Arc;
-
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::node::NodeAddress;
@@ -9,6 +7,7 @@ use doldam_proto::wire::{self, Caller};
 
 use super::file_survey::FileSurvey;
 use super::fsck::health_of;
+use super::report::Reports;
 use crate::control::repair_queries::RepairView;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::access::{self, Operation, Protocol};
@@ -16,7 +15,6 @@ use crate::engine::namespace::view::{self, Block, Stripe};
 use crate::engine::placement::rack_aware::RULE;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::policy::rack_repair;
-use crate::rpc::Context;
 use crate::rpc::client::locate::located;
 
 /// The maximum number of blocks in one response.
@@ -24,10 +22,10 @@ const BLOCKS_MAX: u32 = 256;
 /// The maximum number of running block copies in one response.
 const COPIES_MAX: usize = 1000;
 
-impl Context {
+impl Reports {
     /// Describes up to `blocks_max` blocks of a file, starting at `first_block`.
     pub(super) async fn explain(
-        self: &Arc<Self>,
+        &self,
         caller: Caller,
         request: wire::ExplainRequest,
     ) -> Result<wire::ExplainResponse, FsError> {
@@ -38,7 +36,11 @@ impl Context {
             let status = view::stat(tables, &path)?;
             let (inode, first) = (status.inode, request.first_block);
             let blocks = view::file_blocks_below(tables, &path, inode, first, max)?;
-            Ok((status, blocks, FileSurvey::begin(self, tables, &path, inode)?))
+            Ok((
+                status,
+                blocks,
+                FileSurvey::begin(&self.cluster_state, &self.seams, tables, &path, inode)?,
+            ))
         });
         let (status, blocks, mut survey) = found.await?;
         if status.is_dir() {

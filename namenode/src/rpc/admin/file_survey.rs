@@ -5,7 +5,9 @@ use std::ops::Range;
 use doldam_proto::id::InodeId;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::{self, StripeState};
+use doldam_runtime::Seams;
 
+use crate::control::shared_state::ClusterState;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::erasure::policy::{Exemption, Goal};
@@ -20,7 +22,6 @@ use crate::engine::repair::erasure::dissolve::{
 use crate::engine::repair::erasure::homes::misplacement;
 use crate::engine::repair::erasure::located_member;
 use crate::engine::tables::Tables;
-use crate::rpc::Context;
 
 /// The maximum number of stripes listed for one file. Further stripes are only counted.
 const STRIPES_LISTED_MAX: usize = 2000;
@@ -44,7 +45,8 @@ pub(super) struct FileSurvey {
 impl FileSurvey {
     /// Starts the survey of the file `inode` at or below `path`. Returns `None` if no policy was ever set.
     pub(super) fn begin(
-        context: &Context,
+        cluster_state: &ClusterState,
+        seams: &Seams,
         tables: &dyn Tables,
         path: &FsPath,
         inode: InodeId,
@@ -57,7 +59,7 @@ impl FileSurvey {
             due: None,
             run: 0..0,
             replication: 0,
-            lacks_space: context.cluster_state.repair().lacks_space,
+            lacks_space: cluster_state.repair().lacks_space,
             last_stripe: None,
             summary: wire::FileErasure::default(),
         };
@@ -68,8 +70,8 @@ impl FileSurvey {
             (survey.goal, survey.replication) =
                 (Goal::of(tables, inode, &record)?, file.replication);
             (survey.summary.coded_bytes, survey.summary.saved_bytes) = view::coded_bytes_of(file);
-            let cluster = context.cluster_state.cluster();
-            let now_ms = context.seams.clock.wall_ms();
+            let cluster = cluster_state.cluster();
+            let now_ms = seams.clock.wall_ms();
             match survey.goal.due(&record, file, now_ms) {
                 Ok((shape, policy)) => {
                     let obstacle = obstacle(&cluster, shape.scheme, policy.ignore_topology);

@@ -9,14 +9,18 @@ use doldam_proto::id::NodeId;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::BlockHealth;
 use doldam_proto::{FsError, wire};
+use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::file_survey::FileSurvey;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::lease_recovery::StuckFile;
@@ -24,7 +28,9 @@ use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
 use crate::metrics::Method;
-use crate::rpc::Context;
+use crate::rpc::Leader;
+use crate::rpc::client::subtree::summarize;
+use crate::rpc::responder::Responder;
 
 /// The number of directory entries visited per acquisition of the namespace lock.
 const ENTRIES_PER_LOCK: Limit = Limit::new("namenode.fsck_entries", 128);
@@ -43,9 +49,30 @@ const START: &str = ".";
 
 type Batch = Vec<Result<wire::FsckFile, FsError>>;
 
+/// Checks the blocks of whole trees.
+pub(in crate::rpc) struct Fsck {
+    pub(super) driver: Driver,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) seams: Seams,
+    pub(super) stopping: CancellationToken,
+    pub(super) responder: Arc<Responder>,
+}
+
+impl Fsck {
+    pub(in crate::rpc) fn new(leader: &Leader, responder: &Arc<Responder>) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            seams: leader.seams.clone(),
+            stopping: leader.stopping.clone(),
+            responder: Arc::clone(responder),
+        }
+    }
+}
+
 /// The state of a running fsck traversal.
 struct Walk {
-    context: Arc<Context>,
+    fsck: Arc<Fsck>,
     /// The user who must have permission to list each directory, or `None` to skip permission checks.
     caller: Option<wire::Caller>,
     /// The check of the whole tree's permissions, until it has passed.
@@ -74,22 +101,22 @@ enum Next {
 /// each batch of directory entries and each large file that is left out. It is also sent first, and during a long
 /// wait. It has the position at which another call can resume the walk.
 pub(in crate::rpc) fn files(
-    context: Arc<Context>,
+    fsck: Arc<Fsck>,
     caller: Option<wire::Caller>,
     path: FsPath,
     request: wire::FsckRequest,
 ) -> impl Stream<Item = Result<wire::FsckFile, FsError>> + Send {
     // Fail for every private directory. Otherwise the result would reveal which ones contain files.
     let tree_check = caller.clone().map(|caller| {
-        let context = Arc::clone(&context);
+        let fsck = Arc::clone(&fsck);
         let path = path.clone();
-        async move { context.summarize(&caller, &path).await.map(drop) }.boxed()
+        async move { summarize(&fsck.driver, &caller, &path).await.map(drop) }.boxed()
     });
     let is_resumed = !request.resume_after.is_empty();
     let walk = Walk {
         position: if is_resumed { request.resume_after.clone() } else { START.to_owned() },
         awaited: is_resumed.then_some((usize::MAX, Uptime::ZERO)),
-        context: Arc::clone(&context),
+        fsck: Arc::clone(&fsck),
         caller,
         tree_check,
         listed: "-".to_owned(),
@@ -105,21 +132,21 @@ pub(in crate::rpc) fn files(
     });
     // One confirmation covers a batch of directory entries and its sign of progress.
     let batches = results.ready_chunks(ENTRIES_PER_LOCK.get() + 1);
-    let confirmed = batches.then(move |batch| confirm_findings(Arc::clone(&context), batch));
+    let confirmed = batches.then(move |batch| confirm_findings(Arc::clone(&fsck), batch));
     stream::iter(first).chain(confirmed.flat_map(stream::iter))
 }
 
 /// Returns `batch`, or an error instead if it has findings and this namenode is stopping or no longer leads. In both
 /// cases its datanodes may have disconnected, and their replicas then look lost.
-async fn confirm_findings(context: Arc<Context>, batch: Batch) -> Batch {
+async fn confirm_findings(fsck: Arc<Fsck>, batch: Batch) -> Batch {
     let is_blocked = |file: &wire::FsckFile| file.erasure.as_ref().is_some_and(|it| it.is_blocked);
     if !batch.iter().flatten().any(|file| has_finding(file) || is_blocked(file)) {
         return batch;
     }
-    if context.stopping.is_cancelled() {
+    if fsck.stopping.is_cancelled() {
         return vec![Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() })];
     }
-    match context.confirmed(Method::Fsck, context.driver.ticket(), Ok(())).await {
+    match fsck.responder.confirmed(Method::Fsck, fsck.driver.ticket(), Ok(())).await {
         Ok(()) => batch,
         Err(error) => vec![Err(error)],
     }
@@ -136,10 +163,10 @@ impl Walk {
 
     fn awaits_block_reports(&mut self) -> bool {
         let Some((fewest, since)) = self.awaited else { return false };
-        let now = self.context.cluster_state.now();
-        let count = self.context.cluster_state.cluster().block_reports_awaited(now);
+        let now = self.fsck.cluster_state.now();
+        let count = self.fsck.cluster_state.cluster().block_reports_awaited(now);
         let since = if count < fewest { now } else { since };
-        let waits = count > 0 && now < since + REPORTS_WAIT_MAX && !self.context.driver.has_ended();
+        let waits = count > 0 && now < since + REPORTS_WAIT_MAX && !self.fsck.driver.has_ended();
         self.awaited = waits.then_some((count.min(fewest), since));
         waits
     }
@@ -178,7 +205,7 @@ impl Walk {
                 Next::From(cursor) => Some(cursor),
                 Next::End => return Ok(None),
             };
-            let walk = self.context.driver.read(|tables| {
+            let walk = self.fsck.driver.read(|tables| {
                 if cursor.is_none() && self.position != START {
                     view::walk_after(tables, &self.path, &self.position, ENTRIES_PER_LOCK.get())
                 } else {
@@ -209,7 +236,7 @@ impl Walk {
             .match_indices('/')
             .map(|(end, _)| end)
             .filter(|end| *end > self.path.as_str().len());
-        let checked = self.context.driver.read(|tables| {
+        let checked = self.fsck.driver.read(|tables| {
             let check = |operation, path| {
                 access::check(tables, caller, Protocol::Native, operation, &view::parse_path(path)?)
             };
@@ -236,10 +263,15 @@ impl Walk {
             position: String::new(),
             denials: Vec::new(),
         };
-        let survey = self
-            .context
-            .driver
-            .read(|tables| FileSurvey::begin(&self.context, tables, &self.path, status.inode));
+        let survey = self.fsck.driver.read(|tables| {
+            FileSurvey::begin(
+                &self.fsck.cluster_state,
+                &self.fsck.seams,
+                tables,
+                &self.path,
+                status.inode,
+            )
+        });
         let mut survey = survey.await?;
         let wire::FsckRequest { only_findings, only_erasure, .. } = self.request;
         let mut first = Some(0);
@@ -248,14 +280,14 @@ impl Walk {
                 yield_now().await;
             }
             let (path, inode) = (&self.path, status.inode);
-            let read = self.context.driver.read(|tables| {
+            let read = self.fsck.driver.read(|tables| {
                 Ok(view::file_blocks_below(tables, path, inode, from, BLOCKS_PER_LOCK.get())?)
             });
             let blocks = read.await?;
             let is_full = blocks.len() == BLOCKS_PER_LOCK.get();
             first = blocks.last().filter(|_| is_full).map(|block| block.index + 1);
-            let stuck = self.context.cluster_state.stuck_files.lock().get(&inode).cloned();
-            let cluster = self.context.cluster_state.cluster();
+            let stuck = self.fsck.cluster_state.stuck_files.lock().get(&inode).cloned();
+            let cluster = self.fsck.cluster_state.cluster();
             for block in blocks {
                 let stuck = stuck.as_ref().filter(|stuck| stuck.block == block.id);
                 self.add_block(&mut file, &block, stuck, &cluster);

@@ -5,17 +5,17 @@ use doldam_proto::id::InodeId;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::{self, Caller};
 
+use super::report::Reports;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::records::{BREAK, CONTINUE, totals};
 use crate::engine::tables::Tables;
-use crate::rpc::Context;
 
 /// The most directories that one call examines, and the most that it returns.
 const SCANNED_MAX: usize = 8192;
 const FOUND_MAX: usize = 128;
 
-impl Context {
+impl Reports {
     pub(super) async fn list_managed(
         &self,
         caller: Caller,

@@ -134,10 +134,10 @@ service!(
             &self,
             request: Request<HandoverRequest>,
         ) -> Result<Response<HandoverResponse>, Status> {
-            let context = Arc::clone(&self.0.leader().await?.context);
-            context.callers.check_superuser(&request, "hand the leadership over").await?;
+            let serving = self.0.leader().await?;
+            serving.callers.check_superuser(&request, "hand the leadership over").await?;
             // Confirm the leadership before the handover, because this namenode is no longer the leader afterwards.
-            context.answer(Method::Handover, async { Ok(()) }).await?;
+            serving.responder.answer(Method::Handover, async { Ok(()) }).await?;
             match self.hand_over(&request.get_ref().to).await {
                 Err(FsError::NotLeader { .. }) => Err(self.0.role.redirect().await.into()),
                 result => Ok(Response::new(result?)),
@@ -148,12 +148,12 @@ service!(
             &self,
             request: Request<RemoveMemberRequest>,
         ) -> Result<Response<RemoveMemberResponse>, Status> {
-            let context = Arc::clone(&self.0.leader().await?.context);
+            let serving = self.0.leader().await?;
             let remove = async {
-                context.callers.check_superuser(&request, "remove members").await?;
+                serving.callers.check_superuser(&request, "remove members").await?;
                 self.remove(request.get_ref()).await
             };
-            context.answer(Method::RemoveMember, remove).await
+            serving.responder.answer(Method::RemoveMember, remove).await
         }
     }
 );

@@ -8,9 +8,14 @@ use doldam_proto::FsError;
 use doldam_proto::erasure::Scheme;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand, command::Change};
+use doldam_runtime::Seams;
 use tracing::info;
 
 use super::open_files::OpenBlocks;
+use super::report::Reports;
+use crate::config::NamenodeConfig;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::cluster::node::is_in_service;
 use crate::engine::cluster::summary::Domains;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
@@ -18,7 +23,10 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view::{self, Decision, Stripe};
 use crate::engine::placement::stripe::{Rule, Spread, in_service, narrower_scheme};
 use crate::engine::tables::Tables;
-use crate::rpc::{Context, check_text};
+use crate::role::Role;
+use crate::rpc::admin::disks::DiskOrders;
+use crate::rpc::datanode::admission::Admission;
+use crate::rpc::{Leader, Parts, check_text};
 
 /// The maximum duration of maintenance.
 const MAINTENANCE_MAX: Duration = Duration::from_hours(24 * 365);
@@ -47,10 +55,39 @@ impl Remaining {
     }
 }
 
-impl Context {
+/// Changes the admin states and the disks of datanodes.
+pub(in crate::rpc) struct NodeAdmin {
+    pub(super) driver: Driver,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) config: Arc<NamenodeConfig>,
+    pub(super) seams: Seams,
+    pub(super) role: Arc<Role>,
+    pub(super) disk_orders: Arc<DiskOrders>,
+    pub(super) admission: Arc<Admission>,
+    pub(super) reports: Arc<Reports>,
+    /// Held while a datanode's new admin state is journaled and applied to the in-memory cluster state, so that both
+    /// receive such changes in the same order.
+    pub(super) deciding: tokio::sync::Mutex<()>,
+}
+
+impl NodeAdmin {
+    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+            seams: leader.seams.clone(),
+            role: Arc::clone(&leader.role),
+            disk_orders: Arc::clone(&leader.disk_orders),
+            admission: Arc::clone(&parts.admission),
+            reports: Arc::clone(&parts.reports),
+            deciding: tokio::sync::Mutex::default(),
+        }
+    }
+
     /// Sets a datanode's admin state, and returns the datanode's updated report.
     pub(in crate::rpc) async fn set_node_mode(
-        self: &Arc<Self>,
+        &self,
         request: wire::SetNodeModeRequest,
     ) -> Result<wire::SetNodeModeResponse, FsError> {
         check_text("node", &request.node)?;
@@ -78,7 +115,7 @@ impl Context {
             }
         }
         self.change_mode(command).await?;
-        let report = self.report_of(node).await?;
+        let report = self.reports.report_of(node).await?;
         Ok(wire::SetNodeModeResponse { node: Some(report) })
     }
 
@@ -196,9 +233,11 @@ impl Context {
         );
         Err(FsError::NotAllowed { path: describe(&cluster, node), why }.into())
     }
+}
 
+impl Reports {
     /// Returns the report of one datanode.
-    async fn report_of(&self, id: NodeId) -> Result<wire::DatanodeReport, FsError> {
+    pub(super) async fn report_of(&self, id: NodeId) -> Result<wire::DatanodeReport, FsError> {
         let reports = self.reports_of(|node| node.identity.id == id).await?;
         reports.into_iter().next().ok_or(FsError::NotRegistered { node: id.0 })
     }

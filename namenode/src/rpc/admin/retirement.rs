@@ -7,12 +7,15 @@ use doldam_proto::wire::security_command::Change as SecurityChange;
 use doldam_proto::wire::{self, SetNodeModeCommand, command::Change};
 use tracing::info;
 
+use super::node_mode::NodeAdmin;
 use super::node_mode::{find, has_name};
+use super::repair::Controls;
+use super::report::Reports;
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::namespace::view;
 use crate::engine::records::security;
 use crate::engine::repair::Event;
-use crate::rpc::{Context, check_text};
+use crate::rpc::{addresses, check_text};
 
 /// How a forgotten datanode loses its key. Either way, it needs a valid join token to return to a secured cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub(in crate::rpc) enum KeyRemoval {
     Delete,
 }
 
-impl Context {
+impl NodeAdmin {
     /// Removes an offline datanode from the cluster until it registers again.
     pub(in crate::rpc) async fn forget_node(
         &self,
@@ -35,10 +38,10 @@ impl Context {
         let (node, is_forgotten) = find_to_forget(&self.cluster_state.cluster(), &request.node)?;
         let (id, address) = (node.identity.id, node.to_address());
         // This lock keeps the datanode from registering, so it stays offline after the check below.
-        let _claim = self.claims.lock(node.identity.uuid, &node.identity.address)?;
+        let _claim = self.admission.claims.lock(node.identity.uuid, &node.identity.address)?;
         let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };
         check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
-        let open = self.open_blocks_on(id, false).await?.count;
+        let open = self.reports.open_blocks_on(id, false).await?.count;
         let read = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count));
         let replicas = open + read.await?;
         if replicas > 0 && !request.force && !is_forgotten {
@@ -54,7 +57,7 @@ impl Context {
             match removal {
                 KeyRemoval::Revoke => {
                     let revoke = SecurityChange::RevokeServer(key_id);
-                    self.gate.role.security.commit(&self.driver, None, revoke).await?;
+                    self.role.security.commit(&self.driver, None, revoke).await?;
                 }
                 KeyRemoval::Delete => command.deletes_key = true,
             }
@@ -65,7 +68,9 @@ impl Context {
         let node = self.cluster_state.cluster().address(id).map(Into::into);
         Ok(wire::ForgetNodeResponse { node, replicas })
     }
+}
 
+impl Controls {
     /// Ends the repair pause. Returns once reports show that repair has resumed.
     pub(in crate::rpc) async fn resume_repair(
         &self,
@@ -78,11 +83,13 @@ impl Context {
             return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
         }
         // Wait for the control loop to see the change. It handles pending events before it answers this query.
-        self.repair_view(0, 0, Vec::new()).await?;
+        self.reports.repair_view(0, 0, Vec::new()).await?;
         let missing: Vec<u32> = missing.iter().map(|node| node.0).collect();
-        Ok(wire::ResumeRepairResponse { missing: self.addresses(&missing) })
+        Ok(wire::ResumeRepairResponse { missing: addresses(&self.cluster_state, &missing) })
     }
+}
 
+impl Reports {
     /// Returns the offline datanodes whose name or address another datanode has taken over, for the cluster report.
     pub(super) async fn replaced_datanodes(&self) -> Result<Vec<wire::ReplacedDatanode>, FsError> {
         let read = self.driver.read(|tables| {

@@ -8,17 +8,18 @@ use doldam_proto::FsError;
 use doldam_proto::id::NodeId;
 use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand};
 
+use super::node_mode::NodeAdmin;
 use super::node_mode::{BLOCKS_CHECKED_MAX, Remaining};
 use super::retirement::KeyRemoval;
 use crate::engine::cluster::scaling::{Counts, Fate};
 use crate::engine::cluster::{Mode, Node};
 use crate::engine::namespace::view::{self, Decision};
-use crate::rpc::{Context, check_text};
+use crate::rpc::{addresses, check_text};
 
 /// The maximum number of blocks that are checked on all leaving datanodes together, so that the call ends in time.
 const ALL_BLOCKS_CHECKED_MAX: usize = 3 * BLOCKS_CHECKED_MAX;
 
-impl Context {
+impl NodeAdmin {
     /// Brings the admin states in line with the counts, or forgets the datanodes that have left.
     pub(super) async fn scale_nodes(
         &self,
@@ -34,7 +35,7 @@ impl Context {
             response.recommissioned = self.drain_surplus(&counts, request.force).await?;
         }
         let fate = |node: &Node| counts.fate(&node.identity.name);
-        response.leaving = self.reports_of(|node| fate(node) == Fate::Leaves).await?;
+        response.leaving = self.reports.reports_of(|node| fate(node) == Fate::Leaves).await?;
         let staying =
             self.select_nodes(|node| fate(node) == Fate::Stays && node.replaced_by().is_none());
         response.staying = staying.len() as u32;
@@ -110,7 +111,7 @@ impl Context {
             };
             self.change_mode(command).await?;
         }
-        Ok(self.addresses(&kept))
+        Ok(addresses(&self.cluster_state, &kept))
     }
 
     /// Fails unless the live datanodes that remain can hold the data. Those in `kept` are about to return to service.

@@ -15,15 +15,24 @@ use doldam_proto::security::derived_key::Claim;
 use doldam_proto::security::{SESSION_LIFETIME, Secret, ServerRole, short_id};
 use doldam_proto::wire::security_service_server::SecurityService;
 use doldam_proto::wire::{self, AuthorityStatus, Grant, ServerRecord};
+use doldam_runtime::Seams;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::report::Reports;
+use crate::audit::AuditLog;
+use crate::callers::Callers;
 use crate::callers::{PresentedKey, User};
+use crate::driver::Driver;
 use crate::engine::records::security;
 use crate::metrics::Method;
+use crate::role::Role;
+use crate::rpc::admin::security_service::manage::SecurityAdmin;
+use crate::rpc::client::tokens::BlockTokens;
 use crate::rpc::entry::guard::{Invitation, Server};
+use crate::rpc::responder::Responder;
 use crate::rpc::service::service;
-use crate::rpc::{Context, check_text};
+use crate::rpc::{Gate, Leader, Parts, check_text};
 use crate::security::authority;
 
 /// The maximum number of users in one response. Each user is sent with all of their groups and keys.
@@ -31,7 +40,32 @@ const USERS_PER_PAGE: usize = 200;
 const TOKEN_LIFETIME_MAX: Duration = Duration::from_hours(366 * 24);
 const LOGIN_ENDED: &str = "the Kerberos login has ended; log in again";
 
-pub(in crate::rpc) struct SecurityApi(pub(in crate::rpc) Arc<Context>);
+/// Implements the gRPC `SecurityService`.
+pub(in crate::rpc) struct SecurityApi {
+    driver: Driver,
+    role: Arc<Role>,
+    audit: Option<Arc<AuditLog>>,
+    responder: Arc<Responder>,
+    tokens: Arc<BlockTokens>,
+    reports: Arc<Reports>,
+    logins: Arc<Logins>,
+    security_admin: SecurityAdmin,
+}
+
+impl SecurityApi {
+    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            role: Arc::clone(&leader.role),
+            audit: leader.audit.clone(),
+            responder: Arc::clone(&parts.responder),
+            tokens: Arc::clone(&parts.tokens),
+            reports: Arc::clone(&parts.reports),
+            logins: Arc::clone(&parts.logins),
+            security_admin: SecurityAdmin::new(leader, parts),
+        }
+    }
+}
 
 /// Returns the caller's identity that the guard stored in the request.
 fn checked<T: Clone + Send + Sync + 'static, Q>(request: &Request<Q>) -> Result<T, FsError> {
@@ -54,26 +88,26 @@ service!(
             &self,
             request: Request<wire::EnrollRequest>,
         ) -> Result<Response<Grant>, Status> {
-            let Context { gate, driver, .. } = &*self.0;
+
             let answer = async {
                 let (Invitation(role, hash), request) = (checked(&request)?, request.into_inner());
                 let address = request.address.clone();
-                let grant = gate.role.security.enroll(driver, role, hash, request).await?;
+                let grant = self.role.security.enroll(&self.driver, role, hash, request).await?;
                 info!(role = role.name(), address, "a server enrolled");
-                Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
+                Ok(Grant { namenodes: self.role.namenodes(), ..grant })
             };
-            self.0.answer(Method::Enroll, answer).await
+            self.responder.answer(Method::Enroll, answer).await
         }
 
         async fn sync(&self, request: Request<wire::SyncRequest>) -> Result<Response<Grant>, Status> {
-            let Context { gate, driver, .. } = &*self.0;
+
             let answer = async {
                 let Server(server) = checked(&request)?;
                 let grant =
-                    gate.role.security.sync(driver, &server.key_id, request.into_inner()).await?;
-                Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
+                    self.role.security.sync(&self.driver, &server.key_id, request.into_inner()).await?;
+                Ok(Grant { namenodes: self.role.namenodes(), ..grant })
             };
-            self.0.answer(Method::Sync, answer).await
+            self.responder.answer(Method::Sync, answer).await
         }
 
         async fn who_am_i(
@@ -86,13 +120,13 @@ service!(
                 let kerberos = key.and_then(|key| key.kerberos.as_deref());
                 if request.get_ref().from_url && !has_token && kerberos.is_none() {
                     let id = short_id(checked::<PresentedKey, _>(&request)?.hash.as_bytes());
-                    self.0.gate.role.security.note_exposed_key(&caller.user, &id);
+                    self.role.security.note_exposed_key(&caller.user, &id);
                 }
                 // Gateways show the cluster's state to superusers, which a token must not see.
                 let user = caller.user;
                 let groups = caller.groups;
                 let superuser = caller.superuser && !has_token;
-                let required = self.0.gate.role.security.is_required();
+                let required = self.role.security.is_required();
                 Ok(wire::WhoAmIResponse {
                     user,
                     groups,
@@ -103,7 +137,7 @@ service!(
                     real_user: kerberos.and_then(|it| it.real_user.clone()).unwrap_or_default(),
                 })
             };
-            self.0.answer(Method::WhoAmI, answer).await
+            self.responder.answer(Method::WhoAmI, answer).await
         }
 
         async fn derive_key(
@@ -112,9 +146,9 @@ service!(
         ) -> Result<Response<wire::DeriveKeyResponse>, Status> {
             let answer = async {
                 let lifetime = Duration::from_millis(request.get_ref().lifetime_ms);
-                self.0.derive_key(checked(&request)?, checked(&request)?, lifetime).await
+                self.logins.derive_key(checked(&request)?, checked(&request)?, lifetime).await
             };
-            self.0.answer(Method::DeriveKey, answer).await
+            self.responder.answer(Method::DeriveKey, answer).await
         }
 
         async fn s3_key(
@@ -123,45 +157,45 @@ service!(
         ) -> Result<Response<wire::S3KeyResponse>, Status> {
             let answer = async {
                 let user = checked(&request)?;
-                self.0.s3_key(&user, checked(&request)?, request.get_ref()).await
+                self.logins.s3_key(&user, checked(&request)?, request.get_ref()).await
             };
-            self.0.answer(Method::S3Key, answer).await
+            self.responder.answer(Method::S3Key, answer).await
         }
 
         async fn start_session(
             &self,
             request: Request<wire::SessionRequest>,
         ) -> Result<Response<wire::SessionResponse>, Status> {
-            self.0.answer(Method::StartSession, self.0.set_session(request, SESSION_LIFETIME)).await
+            self.responder.answer(Method::StartSession, self.logins.set_session(request, SESSION_LIFETIME)).await
         }
 
         async fn end_session(
             &self,
             request: Request<wire::SessionRequest>,
         ) -> Result<Response<wire::SessionResponse>, Status> {
-            self.0.answer(Method::EndSession, self.0.set_session(request, Duration::ZERO)).await
+            self.responder.answer(Method::EndSession, self.logins.set_session(request, Duration::ZERO)).await
         }
 
         async fn sign_in(
             &self,
             request: Request<wire::SignInRequest>,
         ) -> Result<Response<wire::SignInResponse>, Status> {
-            self.0.sign_in(request).await
+            self.logins.sign_in(request).await
         }
 
         async fn kerberos_sign_in(
             &self,
             request: Request<wire::KerberosSignInRequest>,
         ) -> Result<Response<wire::KerberosSignInResponse>, Status> {
-            self.0.kerberos_sign_in(request).await
+            self.logins.kerberos_sign_in(request).await
         }
 
         async fn kerberos_status(
             &self,
             request: Request<wire::KerberosStatusRequest>,
         ) -> Result<Response<wire::KerberosStatusResponse>, Status> {
-            let answer = self.0.kerberos_status(&request.get_ref().principal);
-            self.0.answer(Method::KerberosStatus, answer).await
+            let answer = self.security_admin.kerberos_status(&request.get_ref().principal);
+            self.responder.answer(Method::KerberosStatus, answer).await
         }
 
         async fn renew_token(
@@ -171,10 +205,10 @@ service!(
             let answer = async {
                 let User { caller, .. } = checked(&request)?;
                 Ok(wire::RenewTokenResponse {
-                    token: self.0.renew_token(&caller, &request.get_ref().token)?,
+                    token: self.tokens.renew_token(&caller, &request.get_ref().token)?,
                 })
             };
-            self.0.answer(Method::RenewToken, answer).await
+            self.responder.answer(Method::RenewToken, answer).await
         }
 
         async fn totals(
@@ -183,7 +217,7 @@ service!(
         ) -> Result<Response<wire::ReportResponse>, Status> {
             let answer = async {
                 // Every user may call this, so it names no datanodes, users or paths.
-                let mut report = self.0.report().await?;
+                let mut report = self.reports.report().await?;
                 (report.datanodes, report.refused, report.replaced) = Default::default();
                 (report.blocking_files, report.audit_failure, report.backups) = Default::default();
                 if let Some(erasure) = &mut report.erasure {
@@ -194,14 +228,14 @@ service!(
                 }
                 Ok(report)
             };
-            self.0.answer(Method::Report, answer).await
+            self.responder.answer(Method::Report, answer).await
         }
 
         async fn security_status(
             &self,
             _request: Request<wire::SecurityStatusRequest>,
         ) -> Result<Response<wire::SecurityStatusResponse>, Status> {
-            self.0.answer(Method::SecurityStatus, self.0.security_status()).await
+            self.responder.answer(Method::SecurityStatus, self.security_admin.security_status()).await
         }
 
         async fn list_users(
@@ -212,17 +246,17 @@ service!(
             let answer = async {
                 check_text("start_after", after)?;
                 let users =
-                    self.0.driver.read(|tables| Ok(security::users(tables, after, USERS_PER_PAGE)?));
+                    self.driver.read(|tables| Ok(security::users(tables, after, USERS_PER_PAGE)?));
                 Ok(wire::ListUsersResponse { users: users.await? })
             };
-            self.0.answer(Method::ListUsers, answer).await
+            self.responder.answer(Method::ListUsers, answer).await
         }
 
         async fn manage(
             &self,
             request: Request<wire::ManageRequest>,
         ) -> Result<Response<wire::ManageResponse>, Status> {
-            let begun = self.0.audit.as_ref().map(|audit| {
+            let begun = self.audit.as_ref().map(|audit| {
                 let about =
                     request.get_ref().change.iter().flat_map(manage::describe).collect::<Vec<_>>();
                 (
@@ -233,9 +267,9 @@ service!(
             let answer = async {
                 let User { caller, .. } = checked(&request)?;
                 sessions::check_change(&request)?;
-                self.0.manage(caller, request.into_inner()).await
+                self.security_admin.manage(caller, request.into_inner()).await
             };
-            let answered = self.0.answer(Method::Manage, answer).await;
+            let answered = self.responder.answer(Method::Manage, answer).await;
             if let Some((audit, begun)) = begun {
                 audit.end(begun, answered.as_ref().err());
             }
@@ -244,10 +278,33 @@ service!(
     }
 );
 
-impl Context {
+/// Checks sign-ins, and issues keys, sessions and delegation tokens.
+pub(in crate::rpc) struct Logins {
+    driver: Driver,
+    seams: Seams,
+    role: Arc<Role>,
+    gate: Arc<Gate>,
+    callers: Arc<Callers>,
+    audit: Option<Arc<AuditLog>>,
+    responder: Arc<Responder>,
+}
+
+impl Logins {
+    pub(in crate::rpc) fn new(leader: &Leader, responder: &Arc<Responder>) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            seams: leader.seams.clone(),
+            role: Arc::clone(&leader.role),
+            gate: Arc::clone(&leader.gate),
+            callers: Arc::clone(&leader.callers),
+            audit: leader.audit.clone(),
+            responder: Arc::clone(responder),
+        }
+    }
+
     /// Returns the cluster's secrets, if they include the credential key.
     async fn secrets_for_tokens(&self) -> Result<wire::Secrets, FsError> {
-        let secrets = self.gate.role.security.record(&self.driver).await?.secrets;
+        let secrets = self.role.security.record(&self.driver).await?.secrets;
         let why = "the leader has not created the credential key yet".to_owned();
         secrets.filter(|it| it.credential_key.is_some()).ok_or(FsError::Unavailable { why })
     }
@@ -256,7 +313,7 @@ impl Context {
     ///
     /// A client can delay its request after the guard has checked it. That must not carry a login past a rotation.
     fn signer_for(&self, key: &PresentedKey, secrets: &wire::Secrets) -> Result<Secret, FsError> {
-        let signer = authority::credential_key(&self.gate.role.security.keyring, secrets)?
+        let signer = authority::credential_key(&self.role.security.keyring, secrets)?
             .expect("the secrets include it");
         if key.kerberos.as_ref().and_then(|it| it.signer).is_some_and(|it| it != signer.hash()) {
             let path = format!("user {}", key.user);
@@ -290,11 +347,13 @@ impl Context {
             allows_hadoop_tokens: secrets.allows_hadoop_tokens,
         })
     }
+}
 
+impl SecurityAdmin {
     /// Lists the access keys that were sent in URLs, and can still be used.
     async fn exposed_keys(&self, now_ms: u64) -> Result<Vec<wire::ExposedKey>, FsError> {
         let mut usable = Vec::new();
-        for exposed in self.gate.role.security.exposed_keys() {
+        for exposed in self.role.security.exposed_keys() {
             let user =
                 self.driver.read(|tables| Ok(security::user(tables, &exposed.user)?)).await?;
             let mut keys = user.into_iter().flat_map(|user| user.keys);
@@ -312,7 +371,7 @@ impl Context {
     }
 
     async fn security_status(&self) -> Result<wire::SecurityStatusResponse, FsError> {
-        let record = self.gate.role.security.record(&self.driver).await?;
+        let record = self.role.security.record(&self.driver).await?;
         let mut servers = self.enrolled_servers().await?;
         let (secrets, wall_ms) = (record.secrets.unwrap_or_default(), self.seams.clock.wall_ms());
         servers
@@ -343,7 +402,7 @@ impl Context {
             plain_callers: if record.required {
                 Vec::new()
             } else {
-                self.gate.role.security.plain_callers()
+                self.role.security.plain_callers()
             },
             servers,
             join_tokens: valid_join_tokens.len() as u32,
@@ -353,7 +412,7 @@ impl Context {
             certificate_lifetime_ms: self.config.certificate_lifetime.0.as_millis() as u64,
             allows_hadoop_tokens: secrets.allows_hadoop_tokens,
             exposed_keys: self.exposed_keys(wall_ms).await?,
-            https_expiries: self.gate.role.security.expiries.https(),
+            https_expiries: self.role.security.expiries.https(),
         })
     }
 
@@ -369,7 +428,7 @@ impl Context {
             servers.iter().filter(|it| !it.revoked && it.report.as_ref().is_some_and(&is_wanted));
         let (namenodes, others): (Vec<_>, Vec<_>) =
             ready.partition(|it| it.role() == ServerRole::Namenode);
-        let members = self.gate.role.view().members.into_iter().map(|member| member.address);
+        let members = self.role.view().members.into_iter().map(|member| member.address);
         let members = members.filter(|address| namenodes.iter().all(|it| it.address != *address));
         let mut missing: Vec<String> =
             members.map(|address| format!("namenode {address}")).collect();

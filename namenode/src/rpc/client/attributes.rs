@@ -7,12 +7,13 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
+use super::files::Files;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::attributes::xattr::{is_restricted, needs_superuser};
 use crate::engine::namespace::view;
-use crate::rpc::{Context, request_of};
+use crate::rpc::request_of;
 
-impl Context {
+impl Files {
     pub(in crate::rpc) async fn set_attributes(
         &self,
         caller: Caller,

@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
+use super::client_service::ClientApi;
 use crate::audit::{AuditPaths, Origin};
 use crate::metrics::Method;
-use crate::rpc::Context;
 use crate::rpc::entry::field_limit;
 
 /// How long a finished call waits for the others. They may be waiting for a lease or for returning datanodes.
@@ -32,7 +32,7 @@ const RESPONSES_BYTES_MAX: usize = 1 << 20;
 
 /// What the calls of one batch share.
 struct Batch<'a> {
-    context: &'a Context,
+    api: &'a ClientApi,
     caller: Result<Caller, FsError>,
     origin: Origin,
     /// The user to whom the calls are charged, unless a server made them.
@@ -40,8 +40,8 @@ struct Batch<'a> {
     cut_off: CancellationToken,
 }
 
-impl Context {
-    pub(in crate::rpc) async fn batch(
+impl ClientApi {
+    pub(in crate::rpc) async fn run_batch(
         &self,
         request: Request<wire::BatchRequest>,
     ) -> Result<Response<wire::BatchResponse>, Status> {
@@ -55,7 +55,7 @@ impl Context {
             .map(|holder| self.gate.fairness.charge_calls(holder, calls.len()))
             .transpose()?;
         let batch = Batch {
-            context: self,
+            api: self,
             caller: self.callers.of_call(&metadata, &extensions).await,
             origin: Origin::of_call(&metadata, &extensions),
             holder,
@@ -94,14 +94,14 @@ impl Batch<'_> {
     async fn run(&self, call: wire::BatchedCall) -> Result<Bytes, Status> {
         field_limit::check(&call.request)?;
         macro_rules! dispatch {
-            ($($method:ident $handler:ident $request:ident $audited:ident;)*) => {
+            ($($method:ident $part:ident.$handler:ident $request:ident $audited:ident;)*) => {
                 match call.method() {
                     $(BatchedMethod::$method => {
                         let request = wire::$request::decode(call.request).map_err(|error| invalid(error.to_string()))?;
                         let mut paths = Vec::new();
                         request.$audited.append_paths(&mut paths);
                         let handle = Box::pin(async {
-                            Ok(self.context.$handler(self.caller.clone()?, request).await?.encode_to_vec().into())
+                            Ok(self.api.$part.$handler(self.caller.clone()?, request).await?.encode_to_vec().into())
                         });
                         (Method::$method, paths, handle as futures::future::BoxFuture<'_, Result<Bytes, FsError>>)
                     })*
@@ -110,12 +110,13 @@ impl Batch<'_> {
             };
         }
         let (method, paths, handle) = dispatch! {
-            Mkdir mkdir MkdirRequest path;
-            Create create CreateRequest path;
-            Complete complete CompleteRequest inode_id;
-            Locate locate LocateRequest path;
+            Mkdir files.mkdir MkdirRequest path;
+            Create writes.create CreateRequest path;
+            Complete writes.complete CompleteRequest inode_id;
+            Locate locator.locate LocateRequest path;
         };
-        let (Context { audit, gate, .. }, trace) = (self.context, TraceId::from_peer(&call.trace));
+        let ClientApi { audit, gate, .. } = self.api;
+        let trace = TraceId::from_peer(&call.trace);
         let origin = || Origin { trace: trace.to_string(), ..self.origin.clone() };
         let audited = audit.as_ref().map(|audit| (audit, audit.begin_for(method, origin(), paths)));
         // A change that is cut off may still be applied. Its retry then gets the outcome from the retry cache.
@@ -123,7 +124,10 @@ impl Batch<'_> {
             self.cut_off.run_until_cancelled(handle).await.unwrap_or(Err(FsError::AnswerLost))
         };
         let answer = pin!(
-            self.context.answer(method, handle).instrument(request_span(&trace, method.name()))
+            self.api
+                .responder
+                .answer(method, handle)
+                .instrument(request_span(&trace, method.name()))
         );
         let answered = match self.holder {
             Some(holder) => gate.fairness.in_turn(holder, answer).await,

@@ -4,6 +4,7 @@
 mod rounds;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
@@ -16,12 +17,14 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 pub(in crate::rpc) use self::rounds::Rounds;
 use crate::control::recovery::adoption_batch;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, DeferredBlock, LeaseCursor};
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
-use crate::rpc::Context;
+use crate::rpc::{Leader, addresses};
 
 /// The number of files that one call catches up with concurrently.
 const CONCURRENT_FILES: Limit = Limit::new("namenode.catch_up_files", 64);
@@ -53,7 +56,22 @@ impl OpenFiles {
     }
 }
 
-impl Context {
+/// Learns from the datanodes how far open files have been flushed.
+pub(in crate::rpc) struct DeferredFlushes {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+    pub(in crate::rpc) rounds: Rounds,
+}
+
+impl DeferredFlushes {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            rounds: Rounds::default(),
+        }
+    }
+
     pub(in crate::rpc) async fn deferred_block(
         &self,
         inode: InodeId,
@@ -187,7 +205,7 @@ impl Context {
     fn unknown_length(&self, block: &DeferredBlock, missing: &[NodeId]) -> FsError {
         let missing: Vec<u32> = missing.iter().map(|node| node.0).collect();
         let addresses: Vec<String> =
-            self.addresses(&missing).into_iter().map(|node| node.address).collect();
+            addresses(&self.cluster_state, &missing).into_iter().map(|node| node.address).collect();
         let why = format!(
             "cannot obtain the flushed length of open block {}, because these datanodes do not respond: {}; start \
              them, or run `doldam admin forget` for those that are permanently lost",

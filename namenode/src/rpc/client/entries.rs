@@ -5,9 +5,10 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::entry_command::Change as EntryChange;
 use doldam_proto::wire::{self, Caller, outcome};
 
+use super::files::Files;
 use crate::audit::AuditPaths;
 use crate::metrics::Method;
-use crate::rpc::{Context, request_of, wrong_outcome};
+use crate::rpc::{request_of, wrong_outcome};
 
 /// Returns the name under which the metrics and the audit log record `request`.
 pub(super) fn method_of(request: &wire::ChangeEntryRequest) -> Method {
@@ -32,7 +33,7 @@ impl AuditPaths for Option<wire::EntryCommand> {
     }
 }
 
-impl Context {
+impl Files {
     pub(super) async fn change_entry(
         &self,
         caller: Caller,

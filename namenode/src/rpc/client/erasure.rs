@@ -1,5 +1,7 @@
 //! Handlers for erasure coding policies, and the cluster's report on stripes.
 
+use std::sync::Arc;
+
 use doldam_proto::FsError;
 use doldam_proto::erasure::Scheme;
 use doldam_proto::id::InodeId;
@@ -7,6 +9,9 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller, ErasurePolicy, erasure_command};
 
+use crate::config::NamenodeConfig;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::erasure::policy::Goal;
@@ -16,7 +21,7 @@ use crate::engine::records::{inodes, meta, stripes};
 use crate::engine::repair::Event;
 use crate::engine::tables::{StoreError, Tables};
 use crate::rpc::admin::managed::may_find;
-use crate::rpc::{Context, request_of};
+use crate::rpc::{Leader, request_of};
 
 /// The block size that a policy gives its directory. Full stripes of small blocks need no splitting.
 const POLICY_BLOCK_BYTES: u64 = 16 << 20;
@@ -25,7 +30,22 @@ const POLICIES_PER_PAGE: usize = 256;
 /// The maximum number of blocked policies in a cluster report.
 const BLOCKED_MAX: usize = 10;
 
-impl Context {
+/// Sets and describes erasure coding policies.
+pub(in crate::rpc) struct ErasurePolicies {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+    config: Arc<NamenodeConfig>,
+}
+
+impl ErasurePolicies {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+        }
+    }
+
     pub(super) async fn set_erasure_policy(
         &self,
         caller: Caller,

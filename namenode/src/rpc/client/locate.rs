@@ -1,15 +1,22 @@
 //! The `Locate` call, which returns a file's block locations with the best replica first.
 
+use std::sync::Arc;
+
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::node::NodeAddress;
 use doldam_proto::path::FsPath;
 use doldam_proto::{FsError, wire};
+use doldam_runtime::Seams;
 
+use super::catch_up::DeferredFlushes;
 use super::catch_up::IfUnknown;
 use super::rebuilders::{add_rebuilders, pieces};
 use super::require_capability;
+use super::tokens::BlockTokens;
 use super::tokens::token_user;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
 use crate::engine::namespace::NamespaceError;
@@ -18,12 +25,38 @@ use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
 use crate::engine::records::inodes;
 use crate::engine::tables::Tables;
-use crate::rpc::{Context, check_text};
+use crate::role::Role;
+use crate::rpc::{Leader, check_text, rng};
 
 /// The size from which datanodes mostly bypass the page cache when they write a block.
 const LARGE_BLOCK_BYTES: u64 = 16 << 20;
 
-impl Context {
+/// Tells readers where the replicas of blocks and stripes are.
+pub(in crate::rpc) struct Locator {
+    pub(super) driver: Driver,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) seams: Seams,
+    pub(super) role: Arc<Role>,
+    pub(super) tokens: Arc<BlockTokens>,
+    pub(super) flushes: Arc<DeferredFlushes>,
+}
+
+impl Locator {
+    pub(in crate::rpc) fn new(
+        leader: &Leader,
+        tokens: &Arc<BlockTokens>,
+        flushes: &Arc<DeferredFlushes>,
+    ) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            seams: leader.seams.clone(),
+            role: Arc::clone(&leader.role),
+            tokens: Arc::clone(tokens),
+            flushes: Arc::clone(flushes),
+        }
+    }
+
     pub(in crate::rpc) async fn locate(
         &self,
         caller: wire::Caller,
@@ -36,7 +69,7 @@ impl Context {
         let expected = InodeId(request.expected_inode_id);
         let bucket =
             (!request.bucket.is_empty()).then(|| view::parse_path(&request.bucket)).transpose()?;
-        let located = self.read_current(IfUnknown::Fail, |tables, open| {
+        let located = self.flushes.read_current(IfUnknown::Fail, |tables, open| {
             if request.of_part {
                 require_capability(request.with_pieces)?;
                 let located = view::locate_part(tables, &caller, expected, offset, max)?;
@@ -88,7 +121,7 @@ impl Context {
         located: view::Located,
         with_pieces: bool,
     ) -> wire::LocateResponse {
-        let mut rng = self.rng();
+        let mut rng = rng(&self.seams);
         let cluster = self.cluster_state.cluster();
         let rack = rack.unwrap_or_else(|| cluster.rack_of_host(hosts));
         let blocks = located.blocks.into_iter().map(|block| {
@@ -102,8 +135,11 @@ impl Context {
         drop(cluster);
         let user = token_user(caller);
         for block in &mut blocks {
-            self.allow_reading(user.as_deref(), block);
-            block.pieces.iter_mut().for_each(|piece| self.allow_reading(user.as_deref(), piece));
+            self.tokens.allow_reading(user.as_deref(), block);
+            block
+                .pieces
+                .iter_mut()
+                .for_each(|piece| self.tokens.allow_reading(user.as_deref(), piece));
         }
         wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts, object: None }
     }

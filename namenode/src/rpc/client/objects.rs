@@ -8,13 +8,14 @@ use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::{self, Caller, ObjectName, outcome};
 
 use super::catch_up::IfUnknown;
+use super::files::Files;
 use super::require_capability;
 use crate::audit::AuditPaths;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
 use crate::rpc::entry::guard::token_cannot;
-use crate::rpc::{Context, request_of};
+use crate::rpc::request_of;
 
 fn path_of(name: Option<&ObjectName>) -> Result<ObjectPath, FsError> {
     ObjectPath::of(name.unwrap_or(&ObjectName::default()))
@@ -54,7 +55,7 @@ impl AuditPaths for Option<wire::ObjectCommand> {
     }
 }
 
-impl Context {
+impl Files {
     pub(super) async fn change_object(
         &self,
         caller: Caller,
@@ -67,8 +68,8 @@ impl Context {
             Some(ObjectChange::CreateUpload(create)) => {
                 let path = path_of(command.name.as_ref())?.path;
                 (create.replication, create.block_bytes) =
-                    self.resolve_file_defaults(&path, 0, 0)?;
-                self.check_replication(create.replication)?;
+                    self.placer.resolve_file_defaults(&path, 0, 0)?;
+                self.placer.check_replication(create.replication)?;
             }
             Some(ObjectChange::CreatePart(_)) => {
                 self.cluster_state.leases().renew(client, self.cluster_state.now());
@@ -102,7 +103,7 @@ impl Context {
         request: wire::StatObjectRequest,
     ) -> Result<wire::ObjectInfo, FsError> {
         let name = path_of(request.name.as_ref())?;
-        let found = self.read_current(IfUnknown::UseRecorded, |tables, open| {
+        let found = self.flushes.read_current(IfUnknown::UseRecorded, |tables, open| {
             if name.path == name.bucket {
                 access::check(tables, &caller, Protocol::Native, Operation::Stat, &name.bucket)?;
                 return view::bucket_info(tables, &name, &caller, request.with_settings);
@@ -127,7 +128,7 @@ impl Context {
         request: wire::ListKeysRequest,
     ) -> Result<wire::ListKeysResponse, FsError> {
         let (bucket, prefix) = scope_of(request.name.as_ref())?;
-        let page = self.read_current(IfUnknown::UseRecorded, |tables, open| {
+        let page = self.flushes.read_current(IfUnknown::UseRecorded, |tables, open| {
             let (page, written) = view::keys(tables, &caller, &bucket, prefix, &request)?;
             open.extend(written);
             Ok(page)

@@ -10,11 +10,11 @@ use doldam_proto::node::{NodeAddress, NodeState};
 use doldam_proto::security::block_token::Operation;
 use doldam_proto::{FsError, wire};
 
+use super::locate::Locator;
 use super::locate::add_external_addresses;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::{self, Block, Member, Stripe};
 use crate::engine::repair::erasure::{live_sources, located_member, located_stripe};
-use crate::rpc::Context;
 
 /// The most locations of a converted block: its own replica, if it has one, and its rebuilders.
 pub(in crate::rpc) const CODED_LOCATIONS_MAX: usize = 3;
@@ -107,7 +107,7 @@ pub(in crate::rpc) fn pieces(cluster: &Cluster, block: &Block) -> Vec<wire::Loca
     positions.filter(|at| stripe.members[*at].id.0 != 0).map(located).collect()
 }
 
-impl Context {
+impl Locator {
     /// Returns the stripe from which the calling datanode can rebuild a block for a reader.
     pub(in crate::rpc) async fn locate_stripe(
         &self,
@@ -115,7 +115,7 @@ impl Context {
         request: wire::LocateStripeRequest,
     ) -> Result<wire::LocateStripeResponse, FsError> {
         let (id, caller) = (BlockId(request.block_id), enrolled.unwrap_or(NodeId(request.node_id)));
-        let needs_tokens = !request.token.is_empty() || self.gate.role.security.is_required();
+        let needs_tokens = !request.token.is_empty() || self.role.security.is_required();
         if needs_tokens {
             self.check_reader(&request, enrolled)?;
         }
@@ -134,7 +134,7 @@ impl Context {
         let is_rebuilder = rebuilders(&cluster, stripe, position).contains(&caller);
         drop(cluster);
         if needs_tokens {
-            self.allow_deriving(&mut located);
+            self.tokens.allow_deriving(&mut located);
         }
         Ok(wire::LocateStripeResponse { stripe: Some(located), is_lost, is_rebuilder })
     }
@@ -147,7 +147,8 @@ impl Context {
         enrolled: Option<NodeId>,
     ) -> Result<(), FsError> {
         let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
-        let token = self.verify_token(&request.token).map_err(|error| refuse(error.to_string()))?;
+        let token =
+            self.tokens.verify_token(&request.token).map_err(|error| refuse(error.to_string()))?;
         let claims = token.claims();
         if (claims.block_id, claims.operation()) != (request.block_id, Operation::Read)
             || !claims.nodes.iter().any(|node| Some(NodeId(node.node_id)) == enrolled)

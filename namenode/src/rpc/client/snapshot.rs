@@ -4,10 +4,11 @@ use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
+use super::files::Files;
 use crate::engine::namespace::access::Protocol;
-use crate::rpc::{Context, request_of};
+use crate::rpc::request_of;
 
-impl Context {
+impl Files {
     pub(in crate::rpc) async fn create_snapshot(
         &self,
         caller: Caller,
@@ -15,7 +16,7 @@ impl Context {
     ) -> Result<wire::CreateSnapshotResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
         let wire::CreateSnapshotRequest { path, name, .. } = request;
-        self.catch_up_for_snapshot(&asked.caller, Protocol::Native, &path).await?;
+        self.flushes.catch_up_for_snapshot(&asked.caller, Protocol::Native, &path).await?;
         let change = Change::CreateSnapshot(wire::CreateSnapshotCommand { path, name });
         self.driver.propose(Some(asked), change).await?;
         Ok(wire::CreateSnapshotResponse {})
@@ -33,7 +34,7 @@ impl Context {
             from,
             to,
         });
-        self.propose_hadoop(Some(asked.request), Some(asked.caller), None, change).await?;
+        self.driver.propose_hadoop(Some(asked.request), Some(asked.caller), None, change).await?;
         Ok(wire::RenameSnapshotResponse {})
     }
 

@@ -7,10 +7,10 @@ use doldam_proto::file::{DirectoryTotals, FileStatus};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::Caller;
 
+use crate::driver::Driver;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::tables::Tables;
-use crate::rpc::Context;
 
 /// The number of entries that a content summary reads per acquisition of the namespace lock.
 const SUMMARY_PAGE: u32 = 64;
@@ -20,49 +20,47 @@ pub(super) fn lacks_summary(status: &FileStatus) -> bool {
     status.is_dir() && status.below.is_none()
 }
 
-impl Context {
-    /// Returns the content summary of `path`, which is empty for a file. Fails with `AccessDenied` if an authenticated
-    /// `caller` may not list every directory in it. Only directories whose summary is withheld are traversed.
-    pub(in crate::rpc) async fn summarize(
-        &self,
-        caller: &Caller,
-        path: &FsPath,
-    ) -> Result<DirectoryTotals, FsError> {
-        // The directories being traversed, each with the name after which its listing continues.
-        let mut levels = vec![(path.clone(), String::new())];
-        let mut totals = None;
-        while let Some((directory, after)) = levels.last_mut() {
-            let visit = |tables: &dyn Tables| {
-                access::check(tables, caller, Protocol::Native, Operation::Summarize, directory)?;
-                let seen = view::stat_for(tables, caller, directory)?;
-                if totals.is_none() {
-                    let status = view::stat(tables, directory)?;
-                    if lacks_summary(&status) {
-                        let why = "specify one of these snapshots".to_owned();
-                        return Err(FsError::NotAllowed { path: status.path, why }.into());
-                    }
-                    totals = Some(status.below.unwrap_or_default());
+/// Returns the content summary of `path`, which is empty for a file. Fails with `AccessDenied` if an authenticated
+/// `caller` may not list every directory in it. Only directories whose summary is withheld are traversed.
+pub(in crate::rpc) async fn summarize(
+    driver: &Driver,
+    caller: &Caller,
+    path: &FsPath,
+) -> Result<DirectoryTotals, FsError> {
+    // The directories being traversed, each with the name after which its listing continues.
+    let mut levels = vec![(path.clone(), String::new())];
+    let mut totals = None;
+    while let Some((directory, after)) = levels.last_mut() {
+        let visit = |tables: &dyn Tables| {
+            access::check(tables, caller, Protocol::Native, Operation::Summarize, directory)?;
+            let seen = view::stat_for(tables, caller, directory)?;
+            if totals.is_none() {
+                let status = view::stat(tables, directory)?;
+                if lacks_summary(&status) {
+                    let why = "specify one of these snapshots".to_owned();
+                    return Err(FsError::NotAllowed { path: status.path, why }.into());
                 }
-                if !lacks_summary(&seen) {
-                    return Ok(None);
-                }
-                let page = view::list_for(tables, caller, directory, after, SUMMARY_PAGE)?;
-                let withheld = page.entries.iter().find(|entry| lacks_summary(entry));
-                let last = page.entries.last().filter(|_| page.more);
-                Ok(withheld.or(last).map(|next| (next.path.clone(), withheld.is_some())))
-            };
-            match self.driver.read(visit).await {
-                Ok(Some((name, descends))) => {
-                    let child = view::parse_path(&format!("{directory}/{name}"))?;
-                    *after = name;
-                    levels.extend(descends.then(|| (child, String::new())));
-                }
-                Ok(None) => drop(levels.pop()),
-                Err(FsError::NotFound { .. }) if levels.len() > 1 => drop(levels.pop()),
-                Err(error) => return Err(error),
+                totals = Some(status.below.unwrap_or_default());
             }
-            tokio::task::yield_now().await;
+            if !lacks_summary(&seen) {
+                return Ok(None);
+            }
+            let page = view::list_for(tables, caller, directory, after, SUMMARY_PAGE)?;
+            let withheld = page.entries.iter().find(|entry| lacks_summary(entry));
+            let last = page.entries.last().filter(|_| page.more);
+            Ok(withheld.or(last).map(|next| (next.path.clone(), withheld.is_some())))
+        };
+        match driver.read(visit).await {
+            Ok(Some((name, descends))) => {
+                let child = view::parse_path(&format!("{directory}/{name}"))?;
+                *after = name;
+                levels.extend(descends.then(|| (child, String::new())));
+            }
+            Ok(None) => drop(levels.pop()),
+            Err(FsError::NotFound { .. }) if levels.len() > 1 => drop(levels.pop()),
+            Err(error) => return Err(error),
         }
-        Ok(totals.unwrap_or_default())
+        tokio::task::yield_now().await;
     }
+    Ok(totals.unwrap_or_default())
 }

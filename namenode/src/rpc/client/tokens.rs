@@ -1,11 +1,16 @@
 //! Issues and renews block tokens. Only authenticated callers receive tokens.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::security::block_token::{Operation, Token, TokenError};
 use doldam_proto::wire::{self, AccessClaims, Caller, TokenNode, order};
+use doldam_runtime::Seams;
 
-use crate::rpc::Context;
+use crate::config::NamenodeConfig;
+use crate::role::Role;
+use crate::rpc::Leader;
 
 /// Returns the user to issue block tokens to, or `None` if the caller is not authenticated.
 pub(super) fn token_user(caller: &Caller) -> Option<String> {
@@ -24,7 +29,22 @@ pub(in crate::rpc) fn claims(
     AccessClaims { operation, block_id, user, nodes: nodes.collect(), ..AccessClaims::default() }
 }
 
-impl Context {
+/// Signs and verifies block tokens.
+pub(in crate::rpc) struct BlockTokens {
+    config: Arc<NamenodeConfig>,
+    seams: Seams,
+    role: Arc<Role>,
+}
+
+impl BlockTokens {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        Self {
+            config: Arc::clone(&leader.config),
+            seams: leader.seams.clone(),
+            role: Arc::clone(&leader.role),
+        }
+    }
+
     /// Signs a block token with the newest block key. Returns an empty token if no key is available. Clients never see
     /// that case, because a leader that lacks the cluster key accepts no TLS connections.
     pub(in crate::rpc) fn sign(&self, claims: AccessClaims) -> Bytes {
@@ -34,7 +54,7 @@ impl Context {
             expires_ms: self.seams.clock.wall_ms() + lifetime_ms,
             ..claims
         };
-        self.gate.role.security.block_keys().last().map(|key| key.sign(claims)).unwrap_or_default()
+        self.role.security.block_keys().last().map(|key| key.sign(claims)).unwrap_or_default()
     }
 
     pub(super) fn allow_reading(&self, user: Option<&str>, block: &mut wire::LocatedBlock) {
@@ -67,7 +87,7 @@ impl Context {
     /// Adds block tokens to the commands in `message` that copy or derive blocks. In permissive mode it adds none,
     /// because the other datanodes may have no certificate.
     pub(in crate::rpc) fn allow_copies(&self, message: &mut wire::NamenodeMessage) {
-        if !self.gate.role.security.is_required() {
+        if !self.role.security.is_required() {
             return;
         }
         for order in &mut message.orders {
@@ -86,7 +106,7 @@ impl Context {
 
     /// Checks that this cluster signed `token`. Does not check its expiry.
     pub(in crate::rpc) fn verify_token(&self, token: &Bytes) -> Result<Token, TokenError> {
-        let (token, keys) = (Token::decode(token)?, self.gate.role.security.block_keys());
+        let (token, keys) = (Token::decode(token)?, self.role.security.block_keys());
         let key = keys.iter().find(|key| key.id == token.claims().key_id);
         key.ok_or(TokenError::UnknownKey)?.verify(&token).map(|()| token)
     }

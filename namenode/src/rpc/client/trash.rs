@@ -5,14 +5,15 @@ use doldam_proto::trash::{hadoop_trash_of, trash_of};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller, outcome};
 
+use super::files::Files;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
-use crate::rpc::{Context, request_of, wrong_outcome};
+use crate::rpc::{request_of, wrong_outcome};
 
 /// The prefix of a cursor in the trash of Hadoop clients, which is listed second.
 const HADOOP_CURSOR: &str = "/";
 
-impl Context {
+impl Files {
     pub(in crate::rpc) async fn trash(
         &self,
         caller: Caller,

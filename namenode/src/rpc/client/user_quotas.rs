@@ -4,10 +4,11 @@ use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
+use super::files::Files;
 use crate::control::census;
 use crate::engine::namespace::attributes::census::is_done;
 use crate::engine::records::{meta, owners, security};
-use crate::rpc::{Context, check_text, request_of};
+use crate::rpc::{check_text, request_of};
 
 /// The maximum number of users in one response.
 const USERS_PER_PAGE: usize = 1000;
@@ -16,7 +17,7 @@ fn superuser_only(caller: &Caller, what: &str) -> FsError {
     FsError::SuperuserOnly { user: caller.user.clone(), what: what.to_owned() }
 }
 
-impl Context {
+impl Files {
     pub(super) async fn set_user_quota(
         &self,
         caller: Caller,

@@ -3,10 +3,12 @@
 
 pub(in crate::rpc) mod append;
 mod concat;
-mod lease_takeover;
+pub(in crate::rpc) mod lease_takeover;
 mod min_replication;
 mod pipeline_recovery;
 pub(in crate::rpc) mod placement;
+
+use std::sync::Arc;
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockBytes;
@@ -15,21 +17,57 @@ use doldam_proto::limits::{BLOCK_BYTES_MIN, REPLICATION_MAX};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller, Outcome, outcome};
+use doldam_runtime::Seams;
 
 use self::placement::{BlockToPlace, check_placement_fields};
+use super::tokens::BlockTokens;
 use super::tokens::token_user;
 use crate::callers::own_client_id;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::driver::RequestContext;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::engine::namespace::write::create::change_of;
 use crate::engine::placement::SMALL_BYTES;
-use crate::rpc::{Context, check_text, request_of, wrong_outcome};
+use crate::rpc::client::write::lease_takeover::LeaseTakeover;
+use crate::rpc::client::write::placement::Placer;
+use crate::rpc::tail_rewrites::TailRewrites;
+use crate::rpc::{Leader, addresses, check_text, note_commits, request_of, wrong_outcome};
 
 /// The maximum number of uncommitted blocks of one file. Clients of version 0.1.0 commit 256 at a time.
 const OPEN_BLOCKS_MAX: usize = 1024;
 
-impl Context {
+/// The calls that create, extend and close files.
+pub(in crate::rpc) struct Writes {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+    seams: Seams,
+    tokens: Arc<BlockTokens>,
+    placer: Arc<Placer>,
+    takeover: Arc<LeaseTakeover>,
+    tail_rewrites: Arc<TailRewrites>,
+}
+
+impl Writes {
+    pub(in crate::rpc) fn new(
+        leader: &Leader,
+        tokens: &Arc<BlockTokens>,
+        placer: &Arc<Placer>,
+        takeover: &Arc<LeaseTakeover>,
+        tail_rewrites: &Arc<TailRewrites>,
+    ) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            seams: leader.seams.clone(),
+            tokens: Arc::clone(tokens),
+            placer: Arc::clone(placer),
+            takeover: Arc::clone(takeover),
+            tail_rewrites: Arc::clone(tail_rewrites),
+        }
+    }
+
     pub(in crate::rpc) async fn create(
         &self,
         caller: Caller,
@@ -53,8 +91,8 @@ impl Context {
         };
         let mut nobody = None;
         if command.allocate_first {
-            self.await_returning(&wish).await;
-            match self.place(path.as_str(), &wish) {
+            self.placer.await_returning(&wish).await;
+            match self.placer.place(path.as_str(), &wish) {
                 Ok(targets) => command.first_targets = targets,
                 Err(refusal) => nobody = Some(refusal),
             }
@@ -64,14 +102,14 @@ impl Context {
         let propose = |take_over| change_of(wire::CreateCommand { take_over, ..command.clone() });
         // A file that is already written needs no targets.
         let outcome = match nobody.filter(|_| commit.is_none()) {
-            None => self.propose_or_take_over(asked, client, &path, propose).await?,
+            None => self.takeover.propose_or_take_over(asked, client, &path, propose).await?,
             Some(nobody) => self.propose_without_targets(asked, propose(false), nobody).await?,
         };
         let Some(outcome::Kind::Create(created)) = outcome.kind else {
             return Err(wrong_outcome());
         };
         if let Some(commit) = commit {
-            self.note_commits(std::slice::from_ref(commit));
+            note_commits(&self.cluster_state, std::slice::from_ref(commit));
         }
         Ok(self.create_response(user.as_deref(), &command, created))
     }
@@ -120,12 +158,12 @@ impl Context {
         check_text("replaced_name", &request.replaced_name)?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
         let (replication, block_bytes) =
-            self.resolve_file_defaults(path, request.replication, request.block_bytes)?;
+            self.placer.resolve_file_defaults(path, request.replication, request.block_bytes)?;
         if replication > REPLICATION_MAX {
             let why = format!("{replication} exceeds the limit of {REPLICATION_MAX}");
             return Err(FsError::InvalidArgument { field: "replication".to_owned(), why });
         }
-        self.check_replication(replication)?;
+        self.placer.check_replication(replication)?;
         if BlockBytes::new(block_bytes).is_none() {
             let why = format!("{block_bytes} is not a power of two from 64 KiB to 1 GiB");
             return Err(FsError::InvalidArgument { field: "block_bytes".to_owned(), why });
@@ -182,7 +220,7 @@ impl Context {
         let user = token_user(&caller);
         let (asked, client) = request_of(caller, request.request.clone())?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
-        self.check_commits(client, request.inode_id, &request.commits)?;
+        self.placer.check_commits(client, request.inode_id, &request.commits)?;
         let inode = InodeId(request.inode_id);
         let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
         let write =
@@ -200,10 +238,10 @@ impl Context {
         };
         let placed = match request.near_block_id {
             0 => {
-                self.await_returning(&wish).await;
-                self.place(&write.path, &wish)
+                self.placer.await_returning(&wish).await;
+                self.placer.place(&write.path, &wish)
             }
-            near => self.place_near(&write.path, BlockId(near), &wish).await,
+            near => self.placer.place_near(&write.path, BlockId(near), &wish).await,
         };
         let change = |targets| {
             Change::AllocateBlock(wire::AllocateBlockCommand {
@@ -221,7 +259,7 @@ impl Context {
         let Some(outcome::Kind::Allocate(allocated)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.note_commits(&request.commits);
+        note_commits(&self.cluster_state, &request.commits);
         let (id, generation) = (BlockId(allocated.block_id), allocated.generation);
         let (index, targets) = (request.index, &allocated.targets);
         let block =
@@ -236,11 +274,11 @@ impl Context {
     ) -> Result<wire::CommitBlocksResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
-        self.check_commits(client, request.inode_id, &request.commits)?;
+        self.placer.check_commits(client, request.inode_id, &request.commits)?;
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
-        self.note_commits(&request.commits);
+        note_commits(&self.cluster_state, &request.commits);
         Ok(wire::CommitBlocksResponse {})
     }
 
@@ -251,7 +289,7 @@ impl Context {
     ) -> Result<wire::CompleteResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         let wire::CompleteRequest { inode_id, length, commits, object, .. } = request;
-        self.check_commits(client, inode_id, &commits)?;
+        self.placer.check_commits(client, inode_id, &commits)?;
         let command = wire::CompleteCommand {
             inode_id,
             length,
@@ -262,7 +300,7 @@ impl Context {
         let Some(outcome::Kind::Complete(completed)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.note_commits(&commits);
+        note_commits(&self.cluster_state, &commits);
         Ok(wire::CompleteResponse {
             status: completed.status,
             under_replicated_blocks: completed.under_replicated_blocks,
@@ -277,7 +315,7 @@ impl Context {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wire::FlushRequest { inode_id, length, commits, open, synced, .. } = request;
-        self.check_commits(client, inode_id, commits.iter().chain(&open))?;
+        self.placer.check_commits(client, inode_id, commits.iter().chain(&open))?;
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
         let told = commits.clone();
@@ -294,11 +332,11 @@ impl Context {
         let Some(outcome::Kind::Flush(flushed)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.note_commits(&commits);
+        note_commits(&self.cluster_state, &commits);
         let status = flushed.status;
         let written = status.as_ref().zip(holders);
         let more_nodes =
-            written.is_some_and(|(file, holders)| self.can_extend_pipeline(file, &holders));
+            written.is_some_and(|(file, holders)| self.placer.can_extend_pipeline(file, &holders));
         Ok(wire::FlushResponse { status, more_nodes })
     }
 
@@ -356,7 +394,7 @@ impl Context {
         targets: &[u32],
         bytes: u64,
     ) -> wire::AllocatedBlock {
-        let targets = self.addresses(targets);
+        let targets = addresses(&self.cluster_state, targets);
         let mut block = wire::AllocatedBlock {
             block_id: block.0,
             generation,
@@ -364,7 +402,7 @@ impl Context {
             targets,
             ..Default::default()
         };
-        self.allow_writing(user, &mut block, bytes);
+        self.tokens.allow_writing(user, &mut block, bytes);
         block
     }
 }

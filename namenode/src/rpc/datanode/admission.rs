@@ -1,15 +1,20 @@
 //! Checks datanode registrations with [`crate::engine::cluster::admission`], and describes refused registrations for
 //! logs and reports.
 
+use std::sync::Arc;
+
 use doldam_proto::FsError;
 use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_proto::wire::{self, RefusalCause};
 use parking_lot::Mutex;
 use tracing::error;
 
+use crate::config::NamenodeConfig;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
-use crate::rpc::Context;
+use crate::rpc::Leader;
 
 /// The datanode UUIDs and addresses whose stored records are being changed. Each entry acts as a lock.
 ///
@@ -47,7 +52,24 @@ impl Drop for ClaimGuard<'_> {
     }
 }
 
-impl Context {
+/// Decides which datanode processes may register, and describes those that may not.
+pub(in crate::rpc) struct Admission {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+    config: Arc<NamenodeConfig>,
+    pub(in crate::rpc) claims: PendingClaims,
+}
+
+impl Admission {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+            claims: PendingClaims::default(),
+        }
+    }
+
     /// Checks whether a datanode process may register. `cluster` is the cluster id in its data directories, if any.
     pub(in crate::rpc) fn admit(
         &self,

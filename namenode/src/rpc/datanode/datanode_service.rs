@@ -18,25 +18,60 @@ use doldam_proto::wire::{
     DatanodeMessage, GroupHistory, NamenodeMessage, RegisterNodeCommand, outcome,
 };
 use doldam_proto::{FsError, wire};
+use doldam_runtime::Seams;
 use doldam_runtime::grpc::Peer;
 use futures::{Stream, stream};
+use parking_lot::RwLock;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
+use super::admission::Admission;
 use super::heartbeat;
+use super::restore_guard::RestoreGuard;
+use crate::config::NamenodeConfig;
 use crate::control::links::LinkEnd;
 use crate::control::shared_state::{ClusterState, NodeMessage};
+use crate::driver::Driver;
 use crate::engine::cluster::admission::Claim;
 use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
 use crate::engine::records::{node_uuids, security};
+use crate::metrics::Metrics;
 use crate::metrics::{CallOutcome, Method};
+use crate::role::Role;
+use crate::rpc::admin::disks::DiskOrders;
+use crate::rpc::client::catch_up::DeferredFlushes;
+use crate::rpc::client::locate::Locator;
+use crate::rpc::client::tokens::BlockTokens;
 use crate::rpc::entry::guard::Server;
+use crate::rpc::hadoop::DatanodeHosts;
+use crate::rpc::responder::Responder;
 use crate::rpc::service::service;
-use crate::rpc::{Context, check_text, wrong_outcome};
+use crate::rpc::{Leader, Parts, check_text, wrong_outcome};
 
 /// Implements the gRPC `DatanodeService`.
-pub(in crate::rpc) struct DatanodeApi(pub(in crate::rpc) Arc<Context>);
+pub(in crate::rpc) struct DatanodeApi {
+    hosts: Arc<RwLock<DatanodeHosts>>,
+    responder: Arc<Responder>,
+    locator: Arc<Locator>,
+    restore_guard: Arc<RestoreGuard>,
+    registrar: Registrar,
+    heartbeats: Arc<Heartbeats>,
+}
+
+impl DatanodeApi {
+    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            hosts: Arc::clone(&leader.hosts),
+            responder: Arc::clone(&parts.responder),
+            locator: Arc::clone(&parts.locator),
+            restore_guard: Arc::clone(&parts.restore_guard),
+            registrar: Registrar::new(leader, parts),
+            heartbeats: Arc::new(Heartbeats::new(leader, parts)),
+        }
+    }
+}
 
 type HeartbeatStream = Pin<Box<dyn Stream<Item = Result<NamenodeMessage, Status>> + Send>>;
 
@@ -52,13 +87,13 @@ service!(
                 request.extensions().get().and_then(|Peer(peer)| peer.parse::<SocketAddr>().ok());
             let register = async {
                 let enrolled = enrolled_node(&request);
-                self.0.check_identity(enrolled, &request.get_ref().node_uuid).await?;
-                self.0.check_history(enrolled, request.get_ref()).await?;
-                self.0.register(request.into_inner()).await
+                self.registrar.check_identity(enrolled, &request.get_ref().node_uuid).await?;
+                self.registrar.check_history(enrolled, request.get_ref()).await?;
+                self.registrar.register(request.into_inner()).await
             };
-            let response = self.0.answer(Method::Register, register).await?;
+            let response = self.responder.answer(Method::Register, register).await?;
             if let Some(peer) = peer {
-                self.0.hadoop.hosts.write().note(NodeId(response.get_ref().node_id), peer.ip());
+                self.hosts.write().note(NodeId(response.get_ref().node_id), peer.ip());
             }
             Ok(response)
         }
@@ -67,7 +102,7 @@ service!(
             &self,
             request: Request<wire::AdoptStripe>,
         ) -> Result<Response<wire::OfferParityResponse>, Status> {
-            self.0.answer(Method::OfferParity, self.0.adopt_stripe(request.into_inner())).await
+            self.responder.answer(Method::OfferParity, self.restore_guard.adopt_stripe(request.into_inner())).await
         }
 
         async fn locate_stripe(
@@ -75,8 +110,7 @@ service!(
             request: Request<wire::LocateStripeRequest>,
         ) -> Result<Response<wire::LocateStripeResponse>, Status> {
             let enrolled = enrolled_node(&request);
-            self.0
-                .answer(Method::LocateStripe, self.0.locate_stripe(enrolled, request.into_inner()))
+            self.responder.answer(Method::LocateStripe, self.locator.locate_stripe(enrolled, request.into_inner()))
                 .await
         }
 
@@ -86,7 +120,7 @@ service!(
         ) -> Result<Response<HeartbeatStream>, Status> {
             let enrolled = enrolled_node(&request);
             let link = Link {
-                context: Arc::clone(&self.0),
+                shared: Arc::clone(&self.heartbeats),
                 enrolled,
                 inbound: request.into_inner(),
                 open: None,
@@ -97,7 +131,7 @@ service!(
                 let mut link = link?;
                 match link.next_orders().await {
                     Ok(Some(mut orders)) => {
-                        link.context.allow_copies(&mut orders);
+                        link.shared.tokens.allow_copies(&mut orders);
                         Some((Ok(orders), Some(link)))
                     }
                     Ok(None) => None,
@@ -114,12 +148,34 @@ fn enrolled_node<Q>(request: &Request<Q>) -> Option<NodeId> {
     request.extensions().get().map(|Server(server)| NodeId(server.node_id))
 }
 
-impl Context {
+/// Registers datanodes.
+struct Registrar {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+    config: Arc<NamenodeConfig>,
+    role: Arc<Role>,
+    stopping: CancellationToken,
+    admission: Arc<Admission>,
+    restore_guard: Arc<RestoreGuard>,
+}
+
+impl Registrar {
+    fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+            role: Arc::clone(&leader.role),
+            stopping: leader.stopping.clone(),
+            admission: Arc::clone(&parts.admission),
+            restore_guard: Arc::clone(&parts.restore_guard),
+        }
+    }
+
     /// Checks that a datanode that was issued a certificate presents that certificate when it registers. This applies
     /// even in the permissive security mode.
     async fn check_identity(&self, enrolled: Option<NodeId>, uuid: &[u8]) -> Result<(), FsError> {
-        let Some(uuid) =
-            NodeUuid::from_slice(uuid).filter(|_| self.gate.role.security.is_secured())
+        let Some(uuid) = NodeUuid::from_slice(uuid).filter(|_| self.role.security.is_secured())
         else {
             return Ok(());
         };
@@ -146,14 +202,13 @@ impl Context {
     ) -> Result<(), FsError> {
         let theirs = request.history.clone().unwrap_or_default();
         let theirs = GroupHistory { cluster_id: request.cluster_id.clone(), ..theirs };
-        let is_trusted = enrolled.is_some() || !self.gate.role.security.is_secured();
-        if self.gate.role.membership_version() == 0 && is_trusted && !theirs.cluster_id.is_empty() {
-            let judged = self
-                .stopping
-                .run_until_cancelled(self.gate.role.sightings.judge_registration(&theirs));
+        let is_trusted = enrolled.is_some() || !self.role.security.is_secured();
+        if self.role.membership_version() == 0 && is_trusted && !theirs.cluster_id.is_empty() {
+            let judged =
+                self.stopping.run_until_cancelled(self.role.sightings.judge_registration(&theirs));
             judged.await.ok_or_else(stopping)?;
         }
-        let ours = GroupHistory::from(&self.gate.role.view());
+        let ours = GroupHistory::from(&self.role.view());
         let why = if !ours.group_id.is_empty() && request.retired_groups.contains(&ours.group_id) {
             "this namenode's group was replaced by a recovery or a restore; stop its members, empty their \
              directories and join them to the recovered namenode"
@@ -195,7 +250,7 @@ impl Context {
         let rack = normal_rack(&request.rack).map_err(|why| BadMessage::new("rack", why))?;
         let (address, incarnation) = (request.address, request.incarnation);
         let claim = Claim { address: address.clone(), uuid, incarnation };
-        let _admitted = self.admit(&claim, their_cluster)?;
+        let _admitted = self.admission.admit(&claim, their_cluster)?;
         let change = Change::RegisterNode(RegisterNodeCommand {
             node_uuid: uuid.to_bytes(),
             address: address.clone(),
@@ -208,7 +263,7 @@ impl Context {
             return Err(wrong_outcome());
         };
         let id = NodeId(registered.node_id);
-        self.skip_newer_block_ids(id, BlockId(request.last_block)).await?;
+        self.restore_guard.skip_newer_block_ids(id, BlockId(request.last_block)).await?;
         info!(node = %id, address, rack, name, host, %uuid, "a datanode registered");
         self.cluster_state.register(
             NodeIdentity { id, uuid, address, rack, name, host },
@@ -216,9 +271,9 @@ impl Context {
             request.version,
         );
         self.cluster_state.set_external_address(id, external);
-        self.inherited_stripes.asked(id, 0); // In case the ids change during the read.
-        let orphans = self.orphan_ids().await?;
-        self.inherited_stripes.asked(id, orphans.end);
+        self.restore_guard.inherited_stripes.asked(id, 0); // In case the ids change during the read.
+        let orphans = self.restore_guard.orphan_ids().await?;
+        self.restore_guard.inherited_stripes.asked(id, orphans.end);
         Ok(wire::RegisterResponse {
             first_orphan: orphans.start,
             orphans_end: orphans.end,
@@ -226,7 +281,7 @@ impl Context {
             node_id: id.0,
             epoch: self.driver.epoch().0,
             heartbeat_ms: self.config.heartbeat.0.as_millis() as u32,
-            history: Some(GroupHistory::from(&self.gate.role.view())),
+            history: Some(GroupHistory::from(&self.role.view())),
         })
     }
 }
@@ -256,9 +311,38 @@ fn parse_cluster(bytes: &[u8]) -> Result<Option<ClusterId>, BadMessage> {
     }
 }
 
+/// What the heartbeat streams of all datanodes deliver to.
+struct Heartbeats {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+    seams: Seams,
+    metrics: Arc<Metrics>,
+    stopping: CancellationToken,
+    disk_orders: Arc<DiskOrders>,
+    tokens: Arc<BlockTokens>,
+    flushes: Arc<DeferredFlushes>,
+    restore_guard: Arc<RestoreGuard>,
+}
+
+impl Heartbeats {
+    fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            seams: leader.seams.clone(),
+            metrics: Arc::clone(&leader.metrics),
+            stopping: leader.stopping.clone(),
+            disk_orders: Arc::clone(&leader.disk_orders),
+            tokens: Arc::clone(&parts.tokens),
+            flushes: Arc::clone(&parts.flushes),
+            restore_guard: Arc::clone(&parts.restore_guard),
+        }
+    }
+}
+
 /// The state of one datanode's `Heartbeat` stream.
 struct Link {
-    context: Arc<Context>,
+    shared: Arc<Heartbeats>,
     /// The datanode whose certificate the caller presented, if any. Only that datanode may send heartbeats on this
     /// stream.
     enrolled: Option<NodeId>,
@@ -296,7 +380,7 @@ impl Link {
     /// Processes heartbeats until there are datanode commands to send, and returns those. Returns `None` when the
     /// stream ends.
     async fn next_orders(&mut self) -> Result<Option<NamenodeMessage>, FsError> {
-        let stopping = self.context.stopping.clone();
+        let stopping = self.shared.stopping.clone();
         loop {
             let orders = async {
                 match &mut self.open {
@@ -323,13 +407,13 @@ impl Link {
                 }
             }
             let erasure_coding =
-                !self.knows_of_stripes && self.context.cluster_state.uses_erasure_coding();
+                !self.knows_of_stripes && self.shared.cluster_state.uses_erasure_coding();
             let confirmed = !self.knows_of_confirmation
                 && self.open.as_ref().is_some_and(OpenLink::is_confirmed);
             if erasure_coding || confirmed {
                 self.knows_of_stripes |= erasure_coding;
                 self.knows_of_confirmation |= confirmed;
-                let epoch = self.context.driver.epoch().0;
+                let epoch = self.shared.driver.epoch().0;
                 return Ok(Some(NamenodeMessage {
                     epoch,
                     orders: Vec::new(),
@@ -341,19 +425,19 @@ impl Link {
     }
 
     async fn take(&mut self, mut message: DatanodeMessage) -> Result<(), FsError> {
-        let context = Arc::clone(&self.context);
-        let started = context.seams.clock.now();
+        let shared = Arc::clone(&self.shared);
+        let started = shared.seams.clock.now();
         let node = NodeId(message.node_id);
         let session = self.session(node, message.epoch)?;
-        context.rounds.deliver(node, std::mem::take(&mut message.measured));
+        shared.flushes.rounds.deliver(node, std::mem::take(&mut message.measured));
         let disk_results = std::mem::take(&mut message.disk_results);
         let delays = std::mem::take(&mut message.peer_delays);
-        let report = heartbeat::check(node, message, context.seams.clock.wall_ms())?;
-        let registered = context.cluster_state.heartbeat(node, session, report.load);
+        let report = heartbeat::check(node, message, shared.seams.clock.wall_ms())?;
+        let registered = shared.cluster_state.heartbeat(node, session, report.load);
         registered.map_err(|_| FsError::NotRegistered { node: node.0 })?;
-        context.cluster_state.note_delays(node, &delays);
-        context.disk_orders.deliver(node, disk_results);
-        context.inherited_stripes.listed(node, &report.listings);
+        shared.cluster_state.note_delays(node, &delays);
+        shared.disk_orders.deliver(node, disk_results);
+        shared.restore_guard.inherited_stripes.listed(node, &report.listings);
         let message = NodeMessage {
             node,
             session,
@@ -363,24 +447,24 @@ impl Link {
             listings: report.listings,
             recovered: report.recovered,
         };
-        if !context.cluster_state.deliver(message).await {
+        if !shared.cluster_state.deliver(message).await {
             return Err(stopping());
         }
-        let took = context.seams.clock.now().saturating_sub(started);
-        context.metrics.call(Method::Heartbeat, CallOutcome::Done, took);
-        context.watch_inherited_stripes(node).await
+        let took = shared.seams.clock.now().saturating_sub(started);
+        shared.metrics.call(Method::Heartbeat, CallOutcome::Done, took);
+        shared.restore_guard.watch_inherited_stripes(node).await
     }
 
     /// Returns this stream's session. The first heartbeat opens the session.
     fn session(&mut self, node: NodeId, epoch: u64) -> Result<Session, FsError> {
         let refused = FsError::NotRegistered { node: node.0 };
-        if epoch != self.context.driver.epoch().0 || self.enrolled.is_some_and(|it| it != node) {
+        if epoch != self.shared.driver.epoch().0 || self.enrolled.is_some_and(|it| it != node) {
             return Err(refused);
         }
         if let Some(open) = &self.open {
             return if open.node == node { Ok(open.session) } else { Err(refused) };
         }
-        let cluster_state = Arc::clone(&self.context.cluster_state);
+        let cluster_state = Arc::clone(&self.shared.cluster_state);
         let session = cluster_state.open_stream(node).map_err(|_| refused)?;
         let orders = cluster_state.links.open(node, session);
         self.open = Some(OpenLink { node, session, orders, cluster_state });
@@ -389,7 +473,7 @@ impl Link {
 
     fn refuse(&self, refusal: FsError) -> Status {
         let outcome = CallOutcome::of(refusal.kind());
-        self.context.metrics.call(Method::Heartbeat, outcome, std::time::Duration::ZERO);
+        self.shared.metrics.call(Method::Heartbeat, outcome, std::time::Duration::ZERO);
         warn!(%refusal, "a heartbeat stream was closed");
         refusal.into()
     }

@@ -16,11 +16,11 @@ use doldam_runtime::clock::Uptime;
 use parking_lot::Mutex;
 use tracing::warn;
 
+use super::restore_guard::RestoreGuard;
 use crate::driver::Driver;
 use crate::engine::namespace::erasure::adopt::unsealed;
 use crate::engine::namespace::view;
 use crate::engine::repair::erasure::inherited::{Reported, Verdict, judge};
-use crate::rpc::Context;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -68,7 +68,7 @@ impl InheritedStripes {
     }
 }
 
-impl Context {
+impl RestoreGuard {
     /// Looks at the stripes, if that is due. Fails if `node` must register again.
     pub(super) async fn watch_inherited_stripes(&self, node: NodeId) -> Result<(), FsError> {
         let (state, now) = (&self.inherited_stripes.0, self.seams.clock.now());

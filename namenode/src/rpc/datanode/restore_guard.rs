@@ -4,6 +4,7 @@
 //! `engine/namespace/block_map/restore_guard.rs` makes the resulting metadata changes.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use doldam_proto::FsError;
@@ -13,17 +14,44 @@ use doldam_proto::wire::{
     AdoptStripe, DiscardUnknownCommand, DiscardUnknownResponse, ErasureCommand,
     OfferParityResponse, SkipBlocksCommand, erasure_command,
 };
+use doldam_runtime::Seams;
 use tracing::{debug, info, warn};
 
+use super::inherited_stripes::InheritedStripes;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::cluster::{Node, Session};
 use crate::engine::namespace::view::{self, ReservedIdRanges};
-use crate::rpc::Context;
+use crate::rpc::Leader;
 
 /// No namenode allocates block ids this large. Such an id from a datanode is ignored, so that it cannot exhaust the id
 /// space.
 const IDS_MAX: u64 = 1 << 62;
 
-impl Context {
+/// Protects the replicas that are newer than restored metadata.
+pub(in crate::rpc) struct RestoreGuard {
+    pub(super) driver: Driver,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) seams: Seams,
+    pub(super) inherited_stripes: InheritedStripes,
+    /// The first block id that this run of the namenode allocates.
+    pub(super) first_block: BlockId,
+}
+
+impl RestoreGuard {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        // The error can be ignored, because a store failure already stops the process.
+        let (first_block, _) = leader.driver.peek(|tables| Ok(view::next_block(tables)?));
+        let first_block = first_block.unwrap_or_default();
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            seams: leader.seams.clone(),
+            inherited_stripes: InheritedStripes::new(&leader.driver, first_block),
+            first_block,
+        }
+    }
+
     /// Checks `last_block`, the highest block id on a datanode that is about to register. If this metadata never
     /// allocated that id, makes future allocations skip past it. The check runs before the datanode can receive any new
     /// block.

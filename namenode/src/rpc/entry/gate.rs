@@ -6,16 +6,10 @@ use doldam_proto::FsError;
 use parking_lot::RwLock;
 
 use super::fairness::Fairness;
-use super::services::LeaderServices;
+use super::services::Serving;
 use crate::member::Member;
 use crate::role::{Leading, Role};
-use crate::rpc::{Context, DataMover};
-
-/// The RPC services and their state. They exist while this namenode runs alone, or for one term as a group's leader.
-pub(crate) struct Serving {
-    pub(crate) context: Arc<Context>,
-    pub(super) services: LeaderServices,
-}
+use crate::rpc::DataMover;
 
 /// The services that belong to this namenode's current [`Role`].
 ///
@@ -52,11 +46,11 @@ impl Gate {
 
     pub(crate) fn serving(&self) -> Option<Arc<Serving>> {
         self.role.leading()?;
-        self.serving.read().clone().filter(|serving| !serving.context.driver.has_ended())
+        self.serving.read().clone().filter(|serving| !serving.driver.has_ended())
     }
 
     pub(crate) fn start_serving(&self, serving: Serving) {
-        let Context { driver, cluster_state, .. } = &*serving.context;
+        let Serving { driver, cluster_state, .. } = &serving;
         let leading = Leading { driver: driver.clone(), cluster_state: Arc::clone(cluster_state) };
         self.replace_serving(Some(Arc::new(serving)));
         self.role.set_leading(Some(Arc::new(leading)));
@@ -94,6 +88,11 @@ impl Gate {
         self.role.leave();
         self.replace_serving(None);
         *self.member.write() = None;
+    }
+
+    pub(in crate::rpc) fn mover(&self) -> Result<&Arc<dyn DataMover>, FsError> {
+        let mover = self.data_mover.get();
+        mover.ok_or_else(|| FsError::Unavailable { why: "it cannot move data yet".to_owned() })
     }
 
     /// Returns this namenode's services if it is serving, or else the error of [`Role::leader`].

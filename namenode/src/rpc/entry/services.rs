@@ -29,18 +29,28 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, Uri};
 use tonic::codegen::{BoxFuture, Service};
 
-use super::gate::Serving;
 use super::guard::{Entry, begin_audit};
+use crate::audit::AuditLog;
+use crate::callers::Callers;
 use crate::callers::{PresentedKey, User};
+use crate::config::address::configured;
+use crate::control::shared_state::ClusterState;
+use crate::datanode_backups::Backups;
+use crate::driver::Driver;
+use crate::role::Role;
 use crate::rpc::admin::admin_service::AdminApi;
 use crate::rpc::admin::backup_service::BackupApi;
 use crate::rpc::admin::member_service::MemberApi;
+use crate::rpc::admin::report::Reports;
 use crate::rpc::admin::security_service::SecurityApi;
 use crate::rpc::client::client_service::ClientApi;
 use crate::rpc::datanode::datanode_service::DatanodeApi;
+use crate::rpc::first_datanode::FirstDatanode;
 use crate::rpc::hadoop::HadoopApi;
+use crate::rpc::hadoop::HadoopContext;
 use crate::rpc::peer_service::PeerApi;
-use crate::rpc::{Context, Gate};
+use crate::rpc::responder::Responder;
+use crate::rpc::{Gate, Leader, Parts};
 
 pub(super) type Answer = BoxFuture<Response<Body>, Infallible>;
 
@@ -53,7 +63,7 @@ macro_rules! limited {
 }
 
 /// The services that run only on a lone namenode or on a group's leader.
-pub(super) struct LeaderServices {
+struct LeaderServices {
     client: ClientServiceServer<ClientApi>,
     datanode: DatanodeServiceServer<DatanodeApi>,
     admin: AdminServiceServer<AdminApi>,
@@ -62,18 +72,55 @@ pub(super) struct LeaderServices {
     security: SecurityServiceServer<SecurityApi>,
 }
 
+/// The RPC services, and what the rest of the namenode needs of their state. They exist while this namenode runs alone,
+/// or for one term as a group's leader.
+pub(crate) struct Serving {
+    pub(crate) driver: Driver,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) reports: Arc<Reports>,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(in crate::rpc) callers: Arc<Callers>,
+    pub(in crate::rpc) responder: Arc<Responder>,
+    pub(in crate::rpc) hadoop: Arc<HadoopContext>,
+    /// This namenode's address, if its settings determine one.
+    pub(in crate::rpc) configured_address: Option<String>,
+    #[cfg(test)]
+    pub(in crate::rpc) logins: Arc<crate::rpc::admin::security_service::Logins>,
+    role: Arc<Role>,
+    audit: Option<Arc<AuditLog>>,
+    first_datanode: Arc<FirstDatanode>,
+    services: LeaderServices,
+}
+
 impl Serving {
-    pub(crate) fn new(context: Arc<Context>, tasks: &BackgroundTasks) -> Self {
+    pub(crate) fn new(leader: Leader, tasks: &BackgroundTasks) -> Self {
+        let parts = Parts::new(&leader);
+        let hadoop = Arc::new(HadoopContext::new(&leader, &parts));
         let services = LeaderServices {
-            client: limited!(ClientServiceServer::new(ClientApi(Arc::clone(&context)))),
-            datanode: limited!(DatanodeServiceServer::new(DatanodeApi(Arc::clone(&context)))),
-            admin: limited!(AdminServiceServer::new(AdminApi(Arc::clone(&context)))),
-            hadoop: limited!(HadoopServiceServer::new(HadoopApi(Arc::clone(&context)))),
-            security: SecurityServiceServer::new(SecurityApi(Arc::clone(&context)))
+            client: limited!(ClientServiceServer::new(ClientApi::new(&leader, &parts))),
+            datanode: limited!(DatanodeServiceServer::new(DatanodeApi::new(&leader, &parts))),
+            admin: limited!(AdminServiceServer::new(AdminApi::new(&leader, &parts))),
+            hadoop: limited!(HadoopServiceServer::new(HadoopApi::new(&leader, &parts, &hadoop))),
+            security: SecurityServiceServer::new(SecurityApi::new(&leader, &parts))
                 .max_decoding_message_size(128 << 10),
-            backup: BackupServiceServer::new(BackupApi::new(Arc::clone(&context), tasks.clone())),
+            backup: BackupServiceServer::new(BackupApi::new(&leader, &parts, tasks.clone())),
         };
-        Self { context, services }
+        Self {
+            configured_address: configured(&leader.config, &leader.local_addr),
+            driver: leader.driver,
+            backups: leader.backups,
+            reports: parts.reports,
+            cluster_state: leader.cluster_state,
+            callers: leader.callers,
+            responder: parts.responder,
+            hadoop,
+            #[cfg(test)]
+            logins: parts.logins,
+            role: leader.role,
+            audit: leader.audit,
+            first_datanode: leader.first_datanode,
+            services,
+        }
     }
 
     /// Runs a call, after the part of a proxy user's check for which the guard cannot wait.
@@ -83,11 +130,11 @@ impl Serving {
             |key: &&PresentedKey| key.kerberos.as_ref().is_some_and(|it| it.proxy_groups.is_some());
         let Some(key) = key.filter(is_pending).cloned() else { return self.route(request) };
         Box::pin(async move {
-            let Err(error) = self.context.callers.check_proxy(Some(&key)).await else {
+            let Err(error) = self.callers.check_proxy(Some(&key)).await else {
                 return self.route(request).await;
             };
             let status = error.into();
-            if let Some(audit) = &self.context.audit {
+            if let Some(audit) = &self.audit {
                 audit.end(begin_audit(audit, &request.into_parts().0), Some(&status));
             }
             refuse(status).await
@@ -95,26 +142,26 @@ impl Serving {
     }
 
     fn route(&self, request: Request<Body>) -> Answer {
-        let Context { gate, driver, first_datanode, .. } = &*self.context;
+        let Self { role, driver, first_datanode, .. } = self;
         if let Some(epoch) = request.headers().get(EPOCH_KEY)
             && epoch.to_str().ok().and_then(|text| text.parse().ok()) != Some(driver.epoch().0)
             && !request.uri().path().ends_with("/Hello")
         {
-            return refuse(FsError::NotLeader { leader: gate.role.own_address() }.into());
+            return refuse(FsError::NotLeader { leader: role.own_address() }.into());
         }
         if let Err(refusal) = first_datanode.check()
             && shows_namespace(request.uri())
         {
             return refuse(refusal.into());
         }
-        let version = gate.role.membership_version();
+        let version = role.membership_version();
         if version == 0 {
             return self.services.call(request);
         }
         if matches!(method_of(request.uri()), (CLIENT, method) if method != "Hello")
             && let Some(Peer(peer)) = request.extensions().get()
         {
-            gate.role.reach.note_served(peer);
+            role.reach.note_served(peer);
         }
         let answer = self.services.call(request);
         Box::pin(async move {

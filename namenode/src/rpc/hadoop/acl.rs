@@ -26,7 +26,7 @@ impl Invocation<'_> {
     ) -> Reply<wire::AclStatusResponse> {
         let path = parse_path(&request.path)?;
         let (status, acl) =
-            self.context.read_acl(&self.caller, &path).await.map_err(or_not_found)?;
+            self.context.files.read_acl(&self.caller, &path).await.map_err(or_not_found)?;
         let wire::FileStatus { owner, group, .. } = convert::file_status(&status, "");
         let acl = wire::acl_status_response::Acl {
             owner,

@@ -24,6 +24,8 @@ use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::records::security;
 use crate::engine::tables::Tables;
 use crate::rpc::admin::fsck;
+use crate::rpc::admin::safe_mode::is_in_safe_mode;
+use crate::rpc::admin::safe_mode::set_safe_mode;
 
 /// The maximum number of entries in one page of a list.
 const PAGE_ENTRIES: usize = 1000;
@@ -35,13 +37,15 @@ impl Invocation<'_> {
     ) -> Reply<wire::BoolResponse> {
         let on = match request.action() {
             Action::Get => {
-                return Ok(wire::BoolResponse { result: self.context.is_in_safe_mode().await? });
+                return Ok(wire::BoolResponse {
+                    result: is_in_safe_mode(&self.context.driver).await?,
+                });
             }
             Action::Enter => true,
             Action::Leave | Action::ForceExit => false,
         };
         self.require_administrator("enter or leave safe mode")?;
-        self.context.set_safe_mode(on).await?;
+        set_safe_mode(&self.context.driver, on).await?;
         Ok(wire::BoolResponse { result: on })
     }
 
@@ -49,7 +53,7 @@ impl Invocation<'_> {
     pub(super) async fn save_namespace(&self, _: wire::Empty) -> Reply<wire::BoolResponse> {
         self.require_administrator("back up the metadata")?;
         let context = self.context;
-        let _saving = context.hadoop.saving.lock().await;
+        let _saving = context.saving.lock().await;
         let saved =
             Box::pin(Schedule::save(&context.config, &context.driver, &context.seams)).await;
         let failed = |why| {
@@ -114,9 +118,8 @@ impl Invocation<'_> {
         let state = &self.context.cluster_state;
         let (mut paths, mut found) = (Vec::new(), 0_usize);
         if !state.is_complete() || state.repair().counts.missing > 0 {
-            let serving = self.context.gate.leader().await?;
             let asked = FsckRequest { only_findings: true, ..FsckRequest::default() };
-            let mut files = pin!(fsck::files(Arc::clone(&serving.context), None, path, asked));
+            let mut files = pin!(fsck::files(Arc::clone(&self.context.fsck), None, path, asked));
             while paths.len() < PAGE_ENTRIES
                 && let Some(file) = files.try_next().await?
             {

@@ -20,7 +20,7 @@ use super::{Forwarded, client_id};
 use crate::audit::Origin;
 use crate::callers::{PresentedKey, own_client_id};
 use crate::rpc::entry::guard::token_cannot;
-use crate::rpc::{Context, Gate, Serving};
+use crate::rpc::{Gate, Serving};
 
 /// How long a follower holds the call of a client that is cut off from the leader.
 const HANDOVER_WAIT: Duration = Duration::from_millis(450);
@@ -64,8 +64,8 @@ pub(super) async fn invoke(
         let origin = current.as_deref().unwrap_or(origin);
         let note_served = || gate.role.reach.note_served(&origin.client);
         note_served();
-        let Context { hadoop, .. } = &*serving.context;
-        let invoked = serving.context.invoke(
+        let hadoop = &serving.hadoop;
+        let invoked = hadoop.invoke(
             origin,
             request.clone(),
             &call.method,

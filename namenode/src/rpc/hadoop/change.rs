@@ -187,7 +187,7 @@ impl Invocation<'_> {
         let wire::SetReplicationRequest { path, replication } = request;
         parse_path(&path)?;
         let set = async {
-            self.context.check_replication(replication)?;
+            self.context.placer.check_replication(replication)?;
             // `-setrep -w` waits until every block has that many locations.
             let needs_replicas = replication as usize > CODED_LOCATIONS_MAX;
             let command = SetReplicationCommand { path, replication, needs_replicas };
@@ -271,7 +271,7 @@ impl Invocation<'_> {
         &'a self,
         work: impl FnOnce(&'a dyn DataMover) -> BoxFuture<'a, Result<(), FsError>>,
     ) -> Reply<()> {
-        let mover = self.context.mover()?;
+        let mover = self.context.gate.mover()?;
         if self.was_applied().await? {
             return Ok(());
         }

@@ -59,7 +59,7 @@ impl Invocation<'_> {
     }
 
     pub(super) async fn fs_stats(&self, _: wire::Empty) -> Reply<wire::FsStatsResponse> {
-        let report = self.context.report().await?;
+        let report = self.context.reports.report().await?;
         Ok(wire::FsStatsResponse {
             capacity: report.capacity,
             used: report.used,
@@ -76,8 +76,7 @@ impl Invocation<'_> {
     pub(super) async fn block_stats(&self, _: wire::Empty) -> Reply<wire::BlockStatsResponse> {
         let wire::FsStatsResponse { under_replicated, corrupt, missing, .. } =
             self.fs_stats(wire::Empty {}).await?;
-        let repair =
-            self.context.gate.leader().await?.context.repair(RepairRequest::default()).await?;
+        let repair = self.context.reports.repair(RepairRequest::default()).await?;
         Ok(wire::BlockStatsResponse {
             under_replicated,
             corrupt,
@@ -132,7 +131,7 @@ impl Invocation<'_> {
         &self,
         request: wire::DatanodeReportRequest,
     ) -> Reply<wire::DatanodeReportResponse> {
-        let reports = self.context.reports_of(|_| true).await?;
+        let reports = self.context.reports.reports_of(|_| true).await?;
         let position = self.position();
         let cluster = self.context.cluster_state.cluster();
         let describe = |report: &DatanodeReport| {

@@ -33,7 +33,7 @@ impl Invocation<'_> {
         if self.key.is_none_or(|key| key.kerberos.is_none()) {
             return Ok(wire::GetTokenResponse { token: None });
         }
-        let issued = self.context.get_delegation_token(self.key, &request.renewer).await;
+        let issued = self.context.logins.get_delegation_token(self.key, &request.renewer).await;
         let (record, key) = issued.map_err(refusal)?;
         self.note_subject(&Claim::of(&key));
         let details = Details {
@@ -50,13 +50,13 @@ impl Invocation<'_> {
         request: wire::TokenRequest,
     ) -> Reply<wire::RenewTokenResponse> {
         let token = self.key_of(&request.token).await.map_err(refusal)?;
-        let renewed = self.context.renew_delegation_token(self.key, &token).await;
+        let renewed = self.context.logins.renew_delegation_token(self.key, &token).await;
         Ok(wire::RenewTokenResponse { expires_ms: renewed.map_err(refusal)? })
     }
 
     pub(super) async fn cancel_token(&self, request: wire::TokenRequest) -> Reply<wire::Empty> {
         let token = self.key_of(&request.token).await.map_err(refusal)?;
-        self.context.cancel_delegation_token(self.key, &token).await.map_err(refusal)?;
+        self.context.logins.cancel_delegation_token(self.key, &token).await.map_err(refusal)?;
         Ok(wire::Empty {})
     }
 
@@ -72,7 +72,7 @@ impl Invocation<'_> {
             }
             _ => {
                 // Wait until the cancellation that may have caused this is durable.
-                self.context.until_durable().await?;
+                self.context.driver.until_durable().await?;
                 Err(invalid("token", NOT_STORED))
             }
         }

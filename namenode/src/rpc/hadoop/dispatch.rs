@@ -12,11 +12,11 @@ use doldam_proto::wire::{Caller, RequestId};
 use doldam_runtime::net::BoxFuture;
 use prost::Message;
 
+use super::HadoopContext;
 use super::paths::PathField;
 use super::{Invocation, Refusal, Reply, Report, invalid};
 use crate::audit::{AuditPaths, Origin};
 use crate::metrics::{CallOutcome, Method};
-use crate::rpc::Context;
 
 /// A decoded call that is ready to run.
 struct Prepared<'a> {
@@ -142,7 +142,7 @@ methods! {
     "enableErasureCodingPolicy" => enable_erasure_policy(ErasurePolicyRequest) as Hello [];
 }
 
-fn audited_paths(context: &Context, about: &[&dyn AuditPaths]) -> Option<Vec<String>> {
+fn audited_paths(context: &HadoopContext, about: &[&dyn AuditPaths]) -> Option<Vec<String>> {
     context.audit.as_ref().filter(|_| !about.is_empty())?;
     let mut paths = Vec::new();
     for named in about {
@@ -151,7 +151,7 @@ fn audited_paths(context: &Context, about: &[&dyn AuditPaths]) -> Option<Vec<Str
     Some(paths)
 }
 
-impl Context {
+impl HadoopContext {
     /// Runs one Hadoop call, and records it in the metrics and the audit log.
     ///
     /// # Errors
@@ -206,7 +206,11 @@ impl Context {
             Err(refusal) if must_retry(&refusal.cause) => Err(*refusal.cause),
             reply => Ok(reply),
         };
-        let reply = self.confirmed(method, ticket, reply).await.unwrap_or_else(|it| Err(it.into()));
+        let reply = self
+            .responder
+            .confirmed(method, ticket, reply)
+            .await
+            .unwrap_or_else(|it| Err(it.into()));
         let cause = reply.as_ref().err().map(|refusal| &*refusal.cause);
         let outcome = cause.map_or(CallOutcome::Done, |cause| CallOutcome::of(cause.kind()));
         self.metrics.call(method, outcome, self.seams.clock.now().saturating_sub(started));

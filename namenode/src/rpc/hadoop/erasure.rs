@@ -59,7 +59,7 @@ impl Invocation<'_> {
     ) -> Reply<wire::ErasurePolicyResponse> {
         self.existing(&request.path, &[]).await?;
         let request = GetErasurePolicyRequest { path: parse_path(&request.path)?.to_string() };
-        let found = self.context.get_erasure_policy(self.caller.clone(), request).await;
+        let found = self.context.erasure.get_erasure_policy(self.caller.clone(), request).await;
         let policy = found.map_err(or_not_found)?.policy.and_then(|it| it.policy);
         let scheme = policy.and_then(|policy| Scheme::from_wire(policy.scheme));
         Ok(wire::ErasurePolicyResponse { policy: scheme.and_then(described) })
@@ -91,10 +91,10 @@ impl Invocation<'_> {
         policy: ErasurePolicy,
     ) -> Reply<wire::Empty> {
         parse_path(&path)?;
-        self.propose_common(self.context.policy_change(path, policy))
+        self.propose_common(self.context.erasure.policy_change(path, policy))
             .await
             .map_err(or_not_found)?;
-        self.context.policy_changed(policy).await;
+        self.context.erasure.policy_changed(policy).await;
         Ok(wire::Empty {})
     }
 }

@@ -11,11 +11,11 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::invalid;
+use super::service::Pipelines;
 use crate::engine::fan_out::{Report, Stage, Verdict, compare};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view;
 use crate::engine::tables::Tables;
-use crate::rpc::Context;
 
 /// How long a report waits for the others. Its datanode then repeats it, and so learns of a lease recovery.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -91,7 +91,7 @@ fn unconfirmed(
     }
 }
 
-impl Context {
+impl Pipelines {
     /// Handles the report of one datanode. Returns when all datanodes have confirmed it and it is durable.
     pub(super) async fn report_independently(
         &self,
@@ -108,10 +108,10 @@ impl Context {
             _ => return Err(invalid("node_ids", "must be one of the block's datanodes")),
         };
         // Declared before the receiver, so that it is dropped after it.
-        let _cleanup = Cleanup(&self.hadoop.waiting_reports, token.block_id);
+        let _cleanup = Cleanup(&self.waiting_reports, token.block_id);
         let (waiter, released) = oneshot::channel();
         let (decided, waiters) = {
-            let mut rounds = self.hadoop.waiting_reports.0.lock();
+            let mut rounds = self.waiting_reports.0.lock();
             let round = rounds.entry(token.block_id).or_default();
             round.reports.insert(node, report.clone());
             round.waiters.insert(node, waiter);

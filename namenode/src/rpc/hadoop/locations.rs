@@ -18,6 +18,7 @@ use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::namespace::view::Block;
 use crate::rpc::client::locate::best_first;
 use crate::rpc::client::rebuilders::add_rebuilders;
+use crate::rpc::rng;
 
 /// The IP addresses from which datanodes registered. A Hadoop client does not send its host name, so its IP address is
 /// compared with these to find nearby datanodes.
@@ -138,7 +139,7 @@ impl Invocation<'_> {
             return Position { hosts: String::new(), is_outside: false, pool_id, now };
         };
         let (neighbour, is_outside) = {
-            let known = self.context.hadoop.hosts.read();
+            let known = self.context.hosts.read();
             (known.by_ip.get(&ip).copied(), !known.is_inside(ip))
         };
         let neighbour =
@@ -158,7 +159,7 @@ impl Invocation<'_> {
         replication: u32,
         may_read: bool,
     ) -> Vec<wire::LocatedBlock> {
-        let (mut rng, cluster) = (self.context.rng(), self.context.cluster_state.cluster());
+        let (mut rng, cluster) = (rng(&self.context.seams), self.context.cluster_state.cluster());
         let located = |block: &Block| {
             let token = BlockToken {
                 block_id: block.id.0,

@@ -105,11 +105,11 @@ pub(super) async fn decide<T>(
     }
     let confirmed = async {
         let serving = gate.leader().await?;
-        let driver = &serving.context.driver;
+        let driver = &serving.driver;
         let ticket = driver.ticket();
         let checked = check();
         // The change behind a refusal must be durable, and this term must have lasted beyond the check.
-        serving.context.until_durable().await?;
+        serving.driver.until_durable().await?;
         driver.confirm(ticket).await.map(|()| checked)
     };
     confirmed.await.map_err(|error: FsError| Exception::from(&error))?
@@ -225,7 +225,7 @@ impl Login {
     pub(super) async fn check_proxy(self, gate: &Gate) -> Result<Self, Exception> {
         let Some(serving) = gate.serving() else { return Ok(self) };
         let key = self.origin(gate)?.key;
-        let checked = serving.context.callers.check_proxy(key.as_ref()).await;
+        let checked = serving.callers.check_proxy(key.as_ref()).await;
         if let Err(cause @ FsError::NotAllowed { .. }) = checked {
             return decide(gate, || Err(Exception::new(class::AUTHORIZATION, cause.to_string())))
                 .await;

@@ -89,8 +89,9 @@ impl Invocation<'_> {
             excluded: &excluded,
             holders: &[],
         };
-        self.context.await_returning(&wish).await;
-        let placed = self.context.place_with(&Favoured(&request.favoured), &write.path, &wish);
+        self.context.placer.await_returning(&wish).await;
+        let placed =
+            self.context.placer.place_with(&Favoured(&request.favoured), &write.path, &wish);
         let previous = Some(block_command(inode, request.previous.as_ref()));
         let command =
             AddBlockCommand { previous, targets: placed.clone().unwrap_or_default(), excluded };
@@ -155,8 +156,8 @@ impl Invocation<'_> {
             excluded: &excluded,
             holders: &holders,
         };
-        self.context.await_returning(&wish).await;
-        let targets = self.context.extend_pipeline(&write.path, wanted, &wish)?;
+        self.context.placer.await_returning(&wish).await;
+        let targets = self.context.placer.extend_pipeline(&write.path, wanted, &wish)?;
         let mut block = self
             .writable(
                 &position,

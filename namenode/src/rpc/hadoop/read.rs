@@ -16,6 +16,7 @@ use crate::engine::namespace::access::{self, Operation};
 use crate::engine::namespace::view::{self, Block, DirectoryDetails};
 use crate::engine::tables::Tables;
 use crate::rpc::client::catch_up::{IfUnknown, OpenFiles};
+use crate::rpc::client::subtree::summarize;
 
 /// The maximum number of blocks in one response. Some clients request all blocks of a file when they open it.
 const BLOCKS_MAX: usize = 1 << 16;
@@ -130,7 +131,7 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::StatusResponse> {
         let path = self.path_to_read(&request.path).await?;
-        let read = self.context.read_current(IfUnknown::UseRecorded, |tables, open| {
+        let read = self.context.flushes.read_current(IfUnknown::UseRecorded, |tables, open| {
             self.check(tables, Operation::Stat, &path)?;
             let status = view::stat_for(tables, &self.caller, &path)?;
             open.note(&status);
@@ -155,7 +156,7 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::StatusResponse> {
         let path = self.path_to_read(&request.path).await?;
-        let read = self.context.read_current(IfUnknown::Fail, |tables, open| {
+        let read = self.context.flushes.read_current(IfUnknown::Fail, |tables, open| {
             self.check(tables, Operation::Read, &path)?;
             let status = view::stat_for(tables, &self.caller, &path)?;
             open.note(&status);
@@ -175,7 +176,7 @@ impl Invocation<'_> {
         if request.offset.cast_signed() < 0 {
             return Err(invalid("offset", "must not be negative").into());
         }
-        let read = self.context.read_current(IfUnknown::Fail, |tables, open| {
+        let read = self.context.flushes.read_current(IfUnknown::Fail, |tables, open| {
             self.check(tables, Operation::Read, &path)?;
             file_blocks(tables, &path, request.offset, request.length)
                 .inspect(|it| open.note(&it.status))
@@ -225,8 +226,12 @@ impl Invocation<'_> {
                 .transpose()?;
             Ok((page, rest.map_or(0, |rest| rest.max(1) as u32)))
         };
-        let (page, remaining) =
-            self.context.read_current(IfUnknown::UseRecorded, read).await.map_err(or_empty)?;
+        let (page, remaining) = self
+            .context
+            .flushes
+            .read_current(IfUnknown::UseRecorded, read)
+            .await
+            .map_err(or_empty)?;
         let mut entries = Vec::with_capacity(page.statuses.len());
         for (status, details) in page.statuses.into_iter().zip(page.details) {
             entries.push(with_details(convert::listed_status(status), details));
@@ -296,7 +301,7 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::ContentSummaryResponse> {
         let path = parse_path(&request.path)?;
-        let read = self.context.read_current(IfUnknown::UseRecorded, |tables, open| {
+        let read = self.context.flushes.read_current(IfUnknown::UseRecorded, |tables, open| {
             self.check(tables, Operation::Summarize, &path)?;
             let status = view::stat_for(tables, &self.caller, &path)?;
             open.note(&status);
@@ -306,7 +311,9 @@ impl Invocation<'_> {
         let (status, saved) = read.await.map_err(or_not_found)?;
         let below = match status.below {
             Some(below) => below,
-            None => self.context.summarize(&self.caller, &path).await.map_err(or_not_found)?,
+            None => {
+                summarize(&self.context.driver, &self.caller, &path).await.map_err(or_not_found)?
+            }
         };
         let summary = wire::content_summary_response::Summary {
             length: status.length + below.bytes,
@@ -379,7 +386,7 @@ impl Invocation<'_> {
                 let (block_id, generation) = (located.block.id, located.block.generation);
                 let what = "a Hadoop client found a checksum mismatch".to_owned();
                 let report = ReportBadReplicaRequest { block_id, generation, node_id, what };
-                self.context.report_bad_replica(self.caller.clone(), report).await?;
+                self.context.files.report_bad_replica(self.caller.clone(), report).await?;
             }
         }
         Ok(wire::Empty {})

@@ -8,22 +8,52 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::hadoop_service_server::HadoopService;
 use doldam_proto::wire::{self, BlockToken, RequestId, outcome};
+use doldam_runtime::Seams;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use super::HadoopContext;
+use super::fan_out::WaitingReports;
 use super::tokens::write_claims;
 use super::{client_id, common, invalid};
 use crate::audit::Origin;
+use crate::callers::Callers;
 use crate::callers::own_client_id;
+use crate::config::NamenodeConfig;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::fan_out::{Report, Stage};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
+use crate::role::Role;
+use crate::rpc::client::catch_up::DeferredFlushes;
+use crate::rpc::client::tokens::BlockTokens;
 use crate::rpc::client::write::placement::BlockToPlace;
+use crate::rpc::client::write::placement::Placer;
 use crate::rpc::entry::guard::Server;
+use crate::rpc::responder::Responder;
 use crate::rpc::service::service;
-use crate::rpc::{Context, wrong_outcome};
+use crate::rpc::{Gate, Leader, Parts, addresses, note_commits, wrong_outcome};
 
 /// Implements the gRPC `HadoopService`.
-pub(in crate::rpc) struct HadoopApi(pub(in crate::rpc) Arc<Context>);
+pub(in crate::rpc) struct HadoopApi {
+    callers: Arc<Callers>,
+    responder: Arc<Responder>,
+    pipelines: Arc<Pipelines>,
+    hadoop: Arc<HadoopContext>,
+}
+
+impl HadoopApi {
+    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts, hadoop: &Arc<HadoopContext>) -> Self {
+        Self {
+            callers: Arc::clone(&leader.callers),
+            responder: Arc::clone(&parts.responder),
+            pipelines: Arc::clone(&parts.pipelines),
+            hadoop: Arc::clone(hadoop),
+        }
+    }
+}
 
 service!(
     impl HadoopService for HadoopApi {
@@ -32,13 +62,13 @@ service!(
             request: Request<wire::HadoopCallRequest>,
         ) -> Result<Response<wire::HadoopCallResponse>, Status> {
             let (metadata, extensions, mut call) = request.into_parts();
-            let caller = self.0.callers.claimed(&metadata, &extensions)?;
+            let caller = self.callers.claimed(&metadata, &extensions)?;
             if let Some(request) = &mut call.request {
                 request.client_id = own_client_id(&caller, &request.client_id);
             }
             let origin = Origin::of_call(&metadata, &extensions);
             let response =
-                match self.0.invoke(&origin, call.request, &call.method, call.body, false).await? {
+                match self.hadoop.invoke(&origin, call.request, &call.method, call.body, false).await? {
                     Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },
                     Err(exception) => wire::HadoopCallResponse {
                         exception_class: exception.class,
@@ -53,17 +83,17 @@ service!(
             &self,
             request: Request<wire::ResumeBlockRequest>,
         ) -> Result<Response<wire::ResumeBlockResponse>, Status> {
-            let sender = self.0.checked_sender(&request);
-            self.0.answer(Method::RecoverBlock, self.0.resume_as(sender, request.into_inner())).await
+            let sender = self.pipelines.checked_sender(&request);
+            self.responder.answer(Method::RecoverBlock, self.pipelines.resume_as(sender, request.into_inner())).await
         }
 
         async fn report_block(
             &self,
             request: Request<wire::ReportBlockRequest>,
         ) -> Result<Response<wire::ReportBlockResponse>, Status> {
-            let (sender, request) = (self.0.checked_sender(&request), request.into_inner());
+            let (sender, request) = (self.pipelines.checked_sender(&request), request.into_inner());
             let method = if request.finalized { Method::CommitBlocks } else { Method::Flush };
-            self.0.answer(method, self.0.report_block(sender, request)).await
+            self.responder.answer(method, self.pipelines.report_block(sender, request)).await
         }
 
         async fn extend_login(
@@ -71,7 +101,7 @@ service!(
             request: Request<wire::ExtendLoginRequest>,
         ) -> Result<Response<wire::ExtendLoginResponse>, Status> {
             let wire::ExtendLoginRequest { user, token_id } = request.get_ref();
-            let extended = self.0.answer(Method::Hello, self.0.extend_login(user, token_id)).await?;
+            let extended = self.responder.answer(Method::Hello, self.pipelines.extend_login(user, token_id)).await?;
             Ok(extended.map(|token_expires_ms| wire::ExtendLoginResponse { token_expires_ms }))
         }
     }
@@ -89,11 +119,50 @@ fn not_of_pipeline(node: u32) -> FsError {
     }
 }
 
-impl Context {
+/// Records what the datanodes of Hadoop clients' pipelines report.
+pub(in crate::rpc) struct Pipelines {
+    pub(super) driver: Driver,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) config: Arc<NamenodeConfig>,
+    pub(super) seams: Seams,
+    pub(super) role: Arc<Role>,
+    pub(super) gate: Arc<Gate>,
+    pub(super) stopping: CancellationToken,
+    pub(super) tokens: Arc<BlockTokens>,
+    pub(super) placer: Arc<Placer>,
+    pub(super) flushes: Arc<DeferredFlushes>,
+    /// Notified when a datanode has flushed or committed a block.
+    pub(super) reported: Notify,
+    pub(super) waiting_reports: WaitingReports,
+}
+
+impl Pipelines {
+    pub(in crate::rpc) fn new(
+        leader: &Leader,
+        tokens: &Arc<BlockTokens>,
+        placer: &Arc<Placer>,
+        flushes: &Arc<DeferredFlushes>,
+    ) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+            seams: leader.seams.clone(),
+            role: Arc::clone(&leader.role),
+            gate: Arc::clone(&leader.gate),
+            stopping: leader.stopping.clone(),
+            tokens: Arc::clone(tokens),
+            placer: Arc::clone(placer),
+            flushes: Arc::clone(flushes),
+            reported: Notify::new(),
+            waiting_reports: WaitingReports::default(),
+        }
+    }
+
     /// Returns the id of the calling datanode, if the cluster requires credentials.
     fn checked_sender<Q>(&self, request: &Request<Q>) -> Option<u32> {
         let server = request.extensions().get::<Server>();
-        server.filter(|_| self.gate.role.security.is_required()).map(|server| server.0.node_id)
+        server.filter(|_| self.role.security.is_required()).map(|server| server.0.node_id)
     }
 
     /// Registers a pipeline. If the client's token is signed, exchanges it for a write token for that pipeline.
@@ -111,7 +180,7 @@ impl Context {
         let (user, token) = self.resume_token(&request.signed_token)?;
         let request = wire::ResumeBlockRequest { token: Some(token.clone()), ..request };
         let resumed = self.resume_block(request).await?;
-        let signed_token = self.sign(write_claims(&user, &token, &resumed.pipeline));
+        let signed_token = self.tokens.sign(write_claims(&user, &token, &resumed.pipeline));
         Ok(wire::ResumeBlockResponse { signed_token, ..resumed })
     }
 
@@ -167,7 +236,7 @@ impl Context {
                 ..Default::default()
             });
         }
-        self.end_deferral(&token).await?;
+        self.flushes.end_deferral(&token).await?;
         let mut command = wire::RecoverBlockCommand {
             inode_id: inode.0,
             block_id: block.0,
@@ -182,8 +251,12 @@ impl Context {
         let client = client_id("resume:", &prost::Message::encode_to_vec(&command));
         let once = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
         command.targets = self.reach_minimum(inode, block, command.targets).await?;
-        let outcome =
-            self.propose_hadoop(Some(once), None, Some(holder), HadoopChange::ResumeBlock(command));
+        let outcome = self.driver.propose_hadoop(
+            Some(once),
+            None,
+            Some(holder),
+            HadoopChange::ResumeBlock(command),
+        );
         let Some(outcome::Kind::RecoverBlock(resumed)) = outcome.await?.kind else {
             return Err(wrong_outcome());
         };
@@ -193,7 +266,7 @@ impl Context {
             length: resumed.length,
             chaining_value: known.map(|seen| seen.chaining_value.to_bytes()).unwrap_or_default(),
             holders: resumed.holders,
-            pipeline: self.addresses(&resumed.targets),
+            pipeline: addresses(&self.cluster_state, &resumed.targets),
             visible: seen.map_or(0, |seen| seen.length),
             ..Default::default()
         })
@@ -207,7 +280,7 @@ impl Context {
         block: BlockId,
         survivors: Vec<u32>,
     ) -> Result<Vec<u32>, FsError> {
-        if self.shortage(u32::MAX, survivors.len()).is_none() {
+        if self.placer.shortage(u32::MAX, survivors.len()).is_none() {
             return Ok(survivors);
         }
         let found = self.driver.read(|tables| {
@@ -215,7 +288,7 @@ impl Context {
                 .zip(view::writing_block(tables, inode, block)?))
         });
         let Some((write, writing)) = found.await? else { return Ok(survivors) };
-        let Some(shortage) = self.shortage(write.replication, survivors.len()) else {
+        let Some(shortage) = self.placer.shortage(write.replication, survivors.len()) else {
             return Ok(survivors);
         };
         let holders: Vec<NodeId> = survivors.iter().copied().map(NodeId).collect();
@@ -234,9 +307,13 @@ impl Context {
             excluded: &dropped,
             holders: &holders,
         };
-        self.await_returning(&wish).await;
+        self.placer.await_returning(&wish).await;
         let extend = |excluded| {
-            self.extend_pipeline(&write.path, shortage.needed, &BlockToPlace { excluded, ..wish })
+            self.placer.extend_pipeline(
+                &write.path,
+                shortage.needed,
+                &BlockToPlace { excluded, ..wish },
+            )
         };
         // A dropped datanode may be back, or may be one that was added here before.
         extend(&dropped).or_else(|_| extend(&[]))
@@ -259,7 +336,9 @@ impl Context {
                 block_id: token.block_id,
                 length: request.grow_to,
             };
-            self.propose_hadoop(None, None, Some(holder), HadoopChange::GrowBlock(command)).await?;
+            self.driver
+                .propose_hadoop(None, None, Some(holder), HadoopChange::GrowBlock(command))
+                .await?;
             return Ok(wire::ReportBlockResponse::default());
         }
         let block = request.block.filter(|block| block.block_id == token.block_id);
@@ -279,7 +358,7 @@ impl Context {
             (it.id.0, it.generation.0) == (token.block_id, token.generation)
         };
         let deferred = request.defer
-            && self.deferred_block(InodeId(token.inode_id)).await?.is_some_and(is_own);
+            && self.flushes.deferred_block(InodeId(token.inode_id)).await?.is_some_and(is_own);
         Ok(wire::ReportBlockResponse { deferred })
     }
 
@@ -291,7 +370,7 @@ impl Context {
         Report { block, stage }: Report,
         defer: bool,
     ) -> Result<(), FsError> {
-        self.check_commits(holder, token.inode_id, [&block])?;
+        self.placer.check_commits(holder, token.inode_id, [&block])?;
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =
             if stage == Stage::Finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
@@ -305,10 +384,12 @@ impl Context {
             defer,
             keeps_existing: false,
         };
-        self.propose_hadoop(None, None, Some(holder), common(Change::Flush(command))).await?;
+        self.driver
+            .propose_hadoop(None, None, Some(holder), common(Change::Flush(command)))
+            .await?;
         self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
-        self.note_commits(&commits);
-        self.hadoop.reported.notify_waiters();
+        note_commits(&self.cluster_state, &commits);
+        self.reported.notify_waiters();
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ const RESULT_BYTES_MAX: usize = 64 << 20;
 /// A retry waits for the time that the client took to return, divided by this number.
 const RETRY_WAIT_DIVISOR: u32 = 3;
 
-/// The result of [`Context::invoke`](crate::rpc::Context::invoke).
+/// The result of [`HadoopContext::invoke`](super::HadoopContext::invoke).
 pub(super) type Invoked = Result<Result<Bytes, Exception>, FsError>;
 
 /// The user, the client id and the sequence number of a call.

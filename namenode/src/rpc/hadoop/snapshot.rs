@@ -127,6 +127,7 @@ impl Invocation<'_> {
             now.unwrap_or_default().format(DEFAULT_NAME).to_string()
         });
         self.context
+            .flushes
             .catch_up_for_snapshot(&self.caller, super::Protocol::Hadoop, &request.path)
             .await?;
         let command = CreateSnapshotCommand { path: request.path, name };

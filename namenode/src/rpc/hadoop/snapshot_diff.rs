@@ -32,6 +32,7 @@ impl Invocation<'_> {
         tokio::task::yield_now().await;
         if cursor.is_empty() && (from.is_empty() || to.is_empty()) {
             self.context
+                .flushes
                 .catch_up_for_snapshot(&self.caller, super::Protocol::Hadoop, root.as_str())
                 .await?;
         }

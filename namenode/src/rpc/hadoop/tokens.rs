@@ -11,8 +11,8 @@ use doldam_proto::security::block_token::Operation;
 use doldam_proto::wire::{AccessClaims, BlockToken, DatanodeLogin, NodeAddress, TokenNode};
 use prost::Message;
 
+use super::service::Pipelines;
 use super::{Invocation, Reply};
-use crate::rpc::Context;
 use crate::rpc::client::tokens::claims;
 use crate::rpc::entry::guard::{Refusal, kerberos};
 
@@ -41,7 +41,7 @@ pub(super) fn write_claims(
     AccessClaims { generation, block_bytes, ..claims(Operation::Write, user, block_id, pipeline) }
 }
 
-impl Context {
+impl Pipelines {
     /// Returns until when a datanode may keep the connections of a stored token open, or 0 if it is no longer valid.
     pub(super) async fn extend_login(&self, user: &str, token_id: &[u8]) -> Result<u64, FsError> {
         let valid_until = match kerberos::valid_until(&self.gate, user, token_id) {
@@ -51,7 +51,7 @@ impl Context {
                 return Err(FsError::Unavailable { why: "the namenode is starting".to_owned() });
             }
         };
-        self.until_durable().await?;
+        self.driver.until_durable().await?;
         let lifetime_ms = self.config.block_token_lifetime.0.as_millis() as u64;
         Ok(valid_until.min(self.seams.clock.wall_ms() + 2 * lifetime_ms))
     }
@@ -60,7 +60,7 @@ impl Context {
     /// matter, because it is valid for only one generation stamp.
     pub(super) fn resume_token(&self, signed: &Bytes) -> Result<(String, BlockToken), FsError> {
         let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
-        let token = self.verify_token(signed).map_err(|error| refuse(error.to_string()))?;
+        let token = self.tokens.verify_token(signed).map_err(|error| refuse(error.to_string()))?;
         let AccessClaims { user, hadoop, .. } = token.claims();
         match BlockToken::decode(hadoop.clone()) {
             Ok(content) if token.claims().operation() == Operation::Unspecified => {
@@ -94,7 +94,8 @@ impl Invocation<'_> {
             Purpose::Create => write_claims(user, token, &token.pipeline),
             Purpose::Resume => listed(Operation::Unspecified),
         };
-        let signed = context.sign(AccessClaims { hadoop: token.encode_to_vec().into(), ..claims });
+        let signed =
+            context.tokens.sign(AccessClaims { hadoop: token.encode_to_vec().into(), ..claims });
         convert::signed_token(signed, context.seams.clock.wall_ms() + self.lifetime_ms())
     }
 
@@ -108,7 +109,7 @@ impl Invocation<'_> {
         _: wire::Empty,
     ) -> Reply<wire::EncryptionKeyResponse> {
         let Some(token) = self.login else { return Ok(wire::EncryptionKeyResponse { key: None }) };
-        let keys = self.context.gate.role.security.block_keys();
+        let keys = self.context.role.security.block_keys();
         let why = "this namenode has not loaded the block key yet".to_owned();
         // Only the part that all datanodes share is used, so the node does not matter.
         let key = keys.last().ok_or(FsError::Unavailable { why })?.for_node(NodeId(1));

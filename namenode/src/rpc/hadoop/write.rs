@@ -77,7 +77,7 @@ impl Invocation<'_> {
             path: request.path,
             ..doldam::CreateRequest::default()
         };
-        let command = self.context.create_command(&path, &equivalent);
+        let command = self.context.writes.create_command(&path, &equivalent);
         let command = command.map_err(|error| Refusal::of_class(class::IO, error))?;
         let change =
             |take_over| HadoopChange::Create(CreateCommand { take_over, ..command.clone() });
@@ -146,10 +146,12 @@ impl Invocation<'_> {
                 "appending in a new block after a partial one",
             ));
         }
-        if tail.is_in_stripe || self.context.is_rewriting(&self.caller.user, path) {
-            return Err(or_not_found(self.context.rewrite_tail(&self.caller.user, path).await));
+        if tail.is_in_stripe || self.context.tail_rewrites.is_rewriting(&self.caller.user, path) {
+            return Err(or_not_found(
+                self.context.tail_rewrites.rewrite_tail(&self.caller.user, path).await,
+            ));
         }
-        let command = self.context.append_command(request, path, &tail).await?;
+        let command = self.context.writes.append_command(request, path, &tail).await?;
         let change =
             |take_over| HadoopChange::Append(AppendCommand { take_over, ..command.clone() });
         match self.open(&request.holder, path, change).await? {
@@ -170,7 +172,7 @@ impl Invocation<'_> {
         let propose = |take_over| self.propose_once(Some(holder), change(take_over));
         // Start the lease timer before the change. Otherwise a cancelled call could leave a lease that never expires.
         context.cluster_state.leases().renew(holder, context.cluster_state.now());
-        match context.take_lease(None, path, propose).await {
+        match context.takeover.take_lease(None, path, propose).await {
             Ok(outcome) => Ok(outcome.kind.ok_or_else(wrong_outcome)?),
             Err(error @ FsError::LeaseHeld { .. }) => {
                 let writer =
@@ -200,7 +202,7 @@ impl Invocation<'_> {
             holders: &[],
         };
         let has_spare =
-            || self.context.place("", &wish).is_ok_and(|nodes| nodes.len() == with_spare);
+            || self.context.placer.place("", &wish).is_ok_and(|nodes| nodes.len() == with_spare);
         let replication =
             if status.replication < 3 || has_spare() { status.replication } else { 2 };
         wire::FileStatus { replication: Some(replication), ..convert::file_status(status, "") }
@@ -239,7 +241,7 @@ impl Invocation<'_> {
         let waiting = async {
             let mut awaited = None;
             loop {
-                let reported = self.context.hadoop.reported.notified();
+                let reported = self.context.pipelines.reported.notified();
                 let write = self.own_write(inode, self.lease_holder(&request.client)).await?;
                 let open =
                     self.context.driver.read(|tables| Ok(view::open_block(tables, inode)?)).await?;
@@ -252,9 +254,10 @@ impl Invocation<'_> {
                 if *awaited.get_or_insert(open.index) != open.index {
                     return Ok(wire::Empty {});
                 }
-                if let Some(block) = self.context.deferred_block(inode).await? {
+                if let Some(block) = self.context.flushes.deferred_block(inode).await? {
                     return Ok(self
                         .context
+                        .flushes
                         .catch_up(block, IfUnknown::Fail)
                         .await
                         .map(|()| wire::Empty {})?);
@@ -289,7 +292,7 @@ impl Invocation<'_> {
     pub(super) async fn renew_lease(&self, request: wire::RenewLeaseRequest) -> Reply<wire::Empty> {
         let request =
             doldam::RenewLeaseRequest { client_id: chosen_holder(&request.client).to_bytes() };
-        self.context.renew_lease(self.caller.clone(), request).await?;
+        self.context.writes.renew_lease(self.caller.clone(), request).await?;
         Ok(wire::Empty {})
     }
 
@@ -305,7 +308,7 @@ impl Invocation<'_> {
         let result =
             match self.context.driver.read(|tables| view::unfinished_write(tables, inode)).await? {
                 Some(write) => {
-                    !write.is_in_recovery() && !self.context.begin_recovery(&write).await?
+                    !write.is_in_recovery() && !self.context.takeover.begin_recovery(&write).await?
                 }
                 None => true,
             };

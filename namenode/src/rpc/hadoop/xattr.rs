@@ -108,7 +108,7 @@ impl Invocation<'_> {
     async fn all_xattrs(&self, path: &str) -> Reply<Vec<Xattr>> {
         parse_path(path)?;
         let mut all =
-            self.context.read_xattrs(&self.caller, path, "").await.map_err(or_not_found)?;
+            self.context.files.read_xattrs(&self.caller, path, "").await.map_err(or_not_found)?;
         all.retain(|xattr| self.may_use(to_wire(xattr).namespace()));
         Ok(all)
     }

@@ -43,7 +43,7 @@ async fn a_call_that_passed_the_guard_before_a_revocation_gets_no_token() {
     let site = Site::create(dir.path()).await;
     let checked = site.presented(&site.sign_in("ann@R").await.unwrap().login);
     let get = async || {
-        site.context().get_delegation_token(checked.as_ref(), "").await.map_err(Status::from)
+        site.logins().get_delegation_token(checked.as_ref(), "").await.map_err(Status::from)
     };
     get().await.unwrap();
     site.manage(revoke_all("ann")).await.unwrap();
@@ -73,11 +73,11 @@ async fn a_call_that_passed_the_guard_before_a_rotation_gets_no_credentials() {
     let key = site.presented(&site.sign_in("ann@R").await.unwrap().login).unwrap();
     let user = User { caller: wire::Caller::default(), key_expires_ms: 0, has_token: false };
     let granted = async || {
-        let context = site.context();
+        let logins = site.logins();
         [
-            context.get_delegation_token(Some(&key), "").await.is_ok(),
-            context.derive_key(user.clone(), key.clone(), Duration::from_secs(1)).await.is_ok(),
-            context.s3_key(&user, key.clone(), &wire::S3KeyRequest::default()).await.is_ok(),
+            logins.get_delegation_token(Some(&key), "").await.is_ok(),
+            logins.derive_key(user.clone(), key.clone(), Duration::from_secs(1)).await.is_ok(),
+            logins.s3_key(&user, key.clone(), &wire::S3KeyRequest::default()).await.is_ok(),
         ]
     };
     assert_eq!(granted().await, [true; 3]);

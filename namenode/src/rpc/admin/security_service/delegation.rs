@@ -9,11 +9,11 @@ use doldam_proto::security::derived_key::{Claim, KEY_ID_BYTES};
 use doldam_proto::wire::kerberos_command::Change;
 use doldam_proto::wire::{AddToken, TokenChange, TokenRecord};
 
+use super::Logins;
 use super::{LOGIN_ENDED, invalid, no_state};
 use crate::callers::{KerberosUser, PresentedKey, Proof};
 use crate::engine::namespace::security::kerberos::{NOT_ALLOWED, UNKNOWN_TOKEN};
 use crate::engine::records::tokens;
-use crate::rpc::Context;
 use crate::rpc::entry::guard::{KnownKey, token_key};
 use crate::security::kerberos::commit;
 use crate::security::kerberos::policy::Policy;
@@ -34,10 +34,10 @@ fn logged_in<'a>(
         })
 }
 
-impl Context {
+impl Logins {
     /// Returns the policy, or `None` if Kerberos is not allowed.
     pub(super) async fn kerberos_policy(&self) -> Result<Option<Arc<Policy>>, FsError> {
-        let kerberos = &self.gate.role.security.kerberos;
+        let kerberos = &self.role.security.kerberos;
         self.driver.read(|tables| Ok(kerberos.policy(tables)?)).await
     }
 

@@ -15,12 +15,13 @@ use doldam_proto::{FsError, wire};
 use prost::Message;
 use tonic::{Extensions, Request, Response, Status};
 
+use super::Logins;
+use super::manage::SecurityAdmin;
 use super::{LOGIN_ENDED, invalid};
 use crate::callers::{PresentedKey, User};
 use crate::engine::namespace::security::kerberos::{AUTHENTICATOR, NOT_ALLOWED, is_same_sign_in};
 use crate::engine::records::{security, tokens};
 use crate::metrics::Method;
-use crate::rpc::Context;
 use crate::rpc::entry::guard::kerberos::admit_ticket;
 use crate::rpc::entry::guard::{KnownKey, Refusal, login_key, token_key};
 use crate::security::authority;
@@ -78,7 +79,7 @@ pub(super) fn check_principals(command: &wire::SetPrincipals) -> Result<(), FsEr
     Ok(())
 }
 
-impl Context {
+impl Logins {
     /// Handles `KerberosSignIn`, and audits it as a call of the user who signs in.
     pub(super) async fn kerberos_sign_in(
         &self,
@@ -92,11 +93,14 @@ impl Context {
                 Err(Failure::Error(error)) => Err(error),
             }
         };
-        let result =
-            self.answer(Method::KerberosSignIn, answer).await.and_then(Response::into_inner);
+        let result = self
+            .responder
+            .answer(Method::KerberosSignIn, answer)
+            .await
+            .and_then(Response::into_inner);
         let failure = result.as_ref().err();
         if failure.is_some_and(|status| status.code() == tonic::Code::Unauthenticated) {
-            self.gate.role.security.refusals.inc();
+            self.role.security.refusals.inc();
         }
         if let Some(audit) = &self.audit
             && (failure.is_some()
@@ -168,7 +172,7 @@ impl Context {
             principal: token.principal,
             real_user: token.real_user,
             roots: authority::roots(&self.secrets_for_tokens().await?),
-            namenodes: self.gate.role.namenodes(),
+            namenodes: self.role.namenodes(),
             cluster_id: self.driver.cluster_id().to_bytes(),
         })
     }
@@ -178,7 +182,7 @@ impl Context {
         policy: &Policy,
         request: &KerberosSignInRequest,
     ) -> Result<Proven, Failure> {
-        let kerberos = &self.gate.role.security.kerberos;
+        let kerberos = &self.role.security.kerberos;
         let peer = &request.client_address;
         let accepted =
             kerberos.accept(policy, peer, |acceptor| acceptor.spnego(&request.token)).await;
@@ -261,14 +265,16 @@ impl Context {
         let stored = self.driver.read(|tables| Ok(tokens::get(tables, &wanted.owner, &wanted.id)?));
         Ok(stored.await?.filter(|stored| is_same_sign_in(stored, wanted)))
     }
+}
 
+impl SecurityAdmin {
     /// Reports the state of Kerberos, and maps `principal` unless it is empty.
     pub(super) async fn kerberos_status(
         &self,
         principal: &str,
     ) -> Result<wire::KerberosStatusResponse, FsError> {
-        let policy = self.kerberos_policy().await?;
-        let role = &self.gate.role;
+        let policy = self.logins.kerberos_policy().await?;
+        let role = &self.role;
         let kerberos = &role.security.kerberos;
         kerberos.note_report(&role.own_address(), kerberos.report());
         let mut status = wire::KerberosStatusResponse {

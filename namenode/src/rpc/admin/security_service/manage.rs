@@ -1,6 +1,7 @@
 //! Applies an administrator's security changes: checks the conditions that the state machine cannot check, generates
 //! secrets, and commits the change.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,14 +12,20 @@ use doldam_proto::wire::kerberos_command::Change as KerberosChange;
 use doldam_proto::wire::manage_request::{Action, Change};
 use doldam_proto::wire::security_command::Change as Command;
 use doldam_proto::wire::{self, Caller, ServerRecord, ServerReport};
+use doldam_runtime::Seams;
 use doldam_runtime::security::pin_of;
 use tokio::time::sleep;
 
+use super::Logins;
 use super::kerberos::check_principals;
+use crate::config::NamenodeConfig;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::namespace::view::was_applied;
 use crate::engine::records;
+use crate::role::Role;
 use crate::rpc::admin::node_mode::has_name;
-use crate::rpc::{Context, check_text, request_of};
+use crate::rpc::{Leader, Parts, check_text, request_of};
 use crate::security::authority::{self, Authority};
 use crate::security::kerberos::{policy, proxy, security_change};
 use crate::security::keyring::KEYS_MAX;
@@ -85,14 +92,35 @@ fn refuse(object: &str, why: impl Into<String>) -> FsError {
     FsError::NotAllowed { path: object.to_owned(), why: why.into() }
 }
 
-impl Context {
+/// Reports and changes the security settings, users and servers.
+pub(in crate::rpc) struct SecurityAdmin {
+    pub(super) driver: Driver,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) config: Arc<NamenodeConfig>,
+    pub(super) seams: Seams,
+    pub(super) role: Arc<Role>,
+    pub(super) logins: Arc<Logins>,
+}
+
+impl SecurityAdmin {
+    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+            seams: leader.seams.clone(),
+            role: Arc::clone(&leader.role),
+            logins: Arc::clone(&parts.logins),
+        }
+    }
+
     pub(super) async fn manage(
         &self,
         caller: Caller,
         request: wire::ManageRequest,
     ) -> Result<wire::ManageResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
-        let security = &self.gate.role.security;
+        let security = &self.role.security;
         // Skip the change if this request was already applied. A retry must not wait for server reports again, or fail
         // because the first attempt already revoked a server.
         let record = if self.driver.read(|tables| Ok(was_applied(tables, &asked.request)?)).await? {
@@ -136,7 +164,7 @@ impl Context {
         let roots = authority::roots(&record.secrets.unwrap_or_default());
         let pin =
             roots.last().and_then(|root| pin_of(root)).map(Vec::from).unwrap_or_default().into();
-        Ok(wire::ManageResponse { roots, pin, namenodes: self.gate.role.namenodes() })
+        Ok(wire::ManageResponse { roots, pin, namenodes: self.role.namenodes() })
     }
 
     /// Returns the settings that applied before Kerberos was denied. They are empty while it is allowed.
@@ -149,7 +177,7 @@ impl Context {
     }
 
     async fn prepare(&self, action: Action) -> Result<Command, FsError> {
-        let security = &self.gate.role.security;
+        let security = &self.role.security;
         let secrets = security.record(&self.driver).await?.secrets.unwrap_or_default();
         let authority = security.authority(self.driver.cluster_id());
         Ok(match action {
@@ -168,13 +196,13 @@ impl Context {
                 Command::ReplaceSecrets(authority.rotate_block_key(&secrets)?)
             }
             Action::RotateCredentialKey => Command::ReplaceSecrets(
-                authority.rotate_credential_key(&self.secrets_for_tokens().await?)?,
+                authority.rotate_credential_key(&self.logins.secrets_for_tokens().await?)?,
             ),
             Action::AllowHadoopTokens => {
                 let why = "have no certificate; restart each with a join token";
                 self.await_servers(true, why, |_| true).await?;
                 Command::ReplaceSecrets(Authority::allow_hadoop_tokens(
-                    &self.secrets_for_tokens().await?,
+                    &self.logins.secrets_for_tokens().await?,
                     true,
                 ))
             }
@@ -243,7 +271,7 @@ impl Context {
         };
         let found: Vec<ServerRecord> =
             self.enrolled_servers().await?.into_iter().filter(is_named).collect();
-        let own_key = self.gate.role.security.identity.public_key().await.ok();
+        let own_key = self.role.security.identity.public_key().await.ok();
         match &found[..] {
             [] => Err(refuse(
                 "server",

@@ -12,12 +12,12 @@ use doldam_proto::{FsError, wire};
 use doldam_runtime::security::signature::{Verdict, verify, verify_form};
 use tonic::{Extensions, Request, Response, Status};
 
+use super::Logins;
 use super::{invalid, no_state};
 use crate::callers::{PresentedKey, User};
 use crate::engine::namespace::object::{self, settings};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
-use crate::rpc::Context;
 use crate::rpc::entry::guard::{KnownKey, Refusal, anonymous_key};
 use crate::security::authority;
 
@@ -33,10 +33,10 @@ enum SignIn {
     Refused(Status),
 }
 
-impl Context {
+impl Logins {
     pub(super) async fn credential_key(&self) -> Result<doldam_proto::security::Secret, FsError> {
         let secrets = self.secrets_for_tokens().await?;
-        Ok(authority::credential_key(&self.gate.role.security.keyring, &secrets)?
+        Ok(authority::credential_key(&self.role.security.keyring, &secrets)?
             .expect("the secrets include it"))
     }
 
@@ -99,10 +99,12 @@ impl Context {
     ) -> Result<Response<wire::SignInResponse>, Status> {
         let (metadata, mut extensions, request) = request.into_parts();
         if !request.bucket.is_empty() {
-            return self.answer(Method::SignIn, self.visit(&request.bucket)).await;
+            return self.responder.answer(Method::SignIn, self.visit(&request.bucket)).await;
         }
-        let checked =
-            self.answer(Method::SignIn, self.check_signature(&request, &mut extensions)).await;
+        let checked = self
+            .responder
+            .answer(Method::SignIn, self.check_signature(&request, &mut extensions))
+            .await;
         let (result, failure) = match checked.map(Response::into_inner) {
             Ok(SignIn::Genuine(response)) => (Ok(response), None),
             Ok(SignIn::WrongSignature) => {
@@ -111,7 +113,7 @@ impl Context {
             Ok(SignIn::Refused(status)) | Err(status) => (Err(status.clone()), Some(status)),
         };
         if failure.as_ref().is_some_and(|status| status.code() == tonic::Code::Unauthenticated) {
-            self.gate.role.security.refusals.inc();
+            self.role.security.refusals.inc();
         }
         if let Some(audit) = &self.audit {
             let method = if request.assume_role.is_some() { Method::S3Key } else { Method::SignIn };

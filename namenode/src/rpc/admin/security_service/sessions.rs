@@ -8,9 +8,9 @@ use doldam_proto::wire::security_command::Change;
 use doldam_proto::{FsError, wire};
 use tonic::Request;
 
+use super::Logins;
 use super::checked;
 use crate::callers::PresentedKey;
-use crate::rpc::Context;
 use crate::security::kerberos;
 
 /// Fails if a session requests a change other than revoking a key, because it could gain access that outlasts it.
@@ -32,7 +32,7 @@ pub(super) fn check_change(request: &Request<wire::ManageRequest>) -> Result<(),
     }
 }
 
-impl Context {
+impl Logins {
     /// Starts a session of the caller's access key, or ends it if `lifetime` is zero.
     pub(super) async fn set_session(
         &self,
@@ -58,7 +58,7 @@ impl Context {
             hash,
             lifetime_ms: lifetime.as_millis() as u64,
         });
-        let security = &self.gate.role.security;
+        let security = &self.role.security;
         security.commit(&self.driver, None, change).await?;
         Ok(wire::SessionResponse {})
     }

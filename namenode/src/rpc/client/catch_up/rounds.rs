@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use super::DeferredFlushes;
 use crate::engine::deferred_flush::{Absent, Measurement, choose};
 use crate::engine::namespace::view::DeferredBlock;
-use crate::rpc::Context;
 
 /// How long a round lasts if the responses so far do not determine the length.
 const ROUND_MAX: Duration = Duration::from_secs(2);
@@ -55,7 +55,7 @@ impl<F: Fn()> Drop for OnDrop<F> {
     }
 }
 
-impl Context {
+impl DeferredFlushes {
     /// Returns the result of a round that started after this call.
     pub(super) async fn measure(&self, block: &DeferredBlock) -> Verdict {
         let (rounds, key) = (&self.rounds, (block.id, block.generation));

@@ -1,25 +1,24 @@
 //! Reopens a closed file to append to it or truncate it.
 
-use std::sync::Arc;
-
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AppendCommand, AppendOutcome, OpenTail, outcome};
 use doldam_proto::{FsError, wire};
 
+use super::Writes;
 use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Tail};
 use crate::rpc::client::locate::{best_first, located};
 use crate::rpc::client::tokens::token_user;
-use crate::rpc::{Context, DataMover, check_text, request_of, wrong_outcome};
+use crate::rpc::{check_text, request_of, rng, wrong_outcome};
 
 /// The maximum number of attempts to open a file whose last block keeps changing concurrently.
 pub(in crate::rpc) const ATTEMPTS_MAX: usize = 5;
 
-impl Context {
+impl Writes {
     pub(in crate::rpc) async fn append(
         &self,
         caller: wire::Caller,
@@ -39,9 +38,10 @@ impl Context {
                 view::tail(tables, &path, cut)
             });
             let tail = tail.await?;
-            let is_split = tail.is_in_stripe || self.is_rewriting(&asked.caller.user, &path);
+            let is_split =
+                tail.is_in_stripe || self.tail_rewrites.is_rewriting(&asked.caller.user, &path);
             if is_split && !request.truncate && !request.syncs_again {
-                match self.rewrite_tail(&asked.caller.user, &path).await {
+                match self.tail_rewrites.rewrite_tail(&asked.caller.user, &path).await {
                     refusal if attempts == ATTEMPTS_MAX || !is_outdated(&refusal) => {
                         return Err(refusal);
                     }
@@ -51,7 +51,8 @@ impl Context {
             let command = self.append_command(&request, &path, &tail).await?;
             let propose =
                 |take_over| Change::Append(AppendCommand { take_over, ..command.clone() });
-            let tried = self.propose_or_take_over(asked.clone(), client, &path, propose).await;
+            let tried =
+                self.takeover.propose_or_take_over(asked.clone(), client, &path, propose).await;
             match tried.map(|outcome| outcome.kind) {
                 Ok(Some(outcome::Kind::Append(opened))) => {
                     return self
@@ -70,11 +71,6 @@ impl Context {
                 Err(_) => {}
             }
         }
-    }
-
-    pub(in crate::rpc) fn mover(&self) -> Result<&Arc<dyn DataMover>, FsError> {
-        let mover = self.gate.data_mover.get();
-        mover.ok_or_else(|| FsError::Unavailable { why: "it cannot move data yet".to_owned() })
     }
 
     /// Builds the append command, with a pipeline for the last block: the datanodes that have a replica, followed by
@@ -104,11 +100,11 @@ impl Context {
                 excluded: &request.excluded_nodes,
                 holders: &block.good,
             };
-            self.await_returning(&wish).await;
-            let mut holders = self.usable(&block.good, &request.excluded_nodes);
+            self.placer.await_returning(&wish).await;
+            let mut holders = self.placer.usable(&block.good, &request.excluded_nodes);
             holders.truncate(tail.replication as usize);
             if holders.is_empty() {
-                return Err(self.no_usable_holder_error(
+                return Err(self.placer.no_usable_holder_error(
                     path.as_str(),
                     &block.good,
                     &block.bad,
@@ -118,7 +114,8 @@ impl Context {
             let wish = BlockToPlace { holders: &holders, ..wish };
             command.tail_block_id = block.id.0;
             command.tail_generation = block.generation.0;
-            command.tail_targets = self.extend_pipeline(path.as_str(), tail.replication, &wish)?;
+            command.tail_targets =
+                self.placer.extend_pipeline(path.as_str(), tail.replication, &wish)?;
             command.tail_holders = holders.iter().map(|node| node.0).collect();
         }
         Ok(command)
@@ -142,12 +139,12 @@ impl Context {
         let block =
             self.allocated(user, id, opened.generation, before.index, &opened.targets, block_bytes);
         let mut before = {
-            let (mut rng, cluster) = (self.rng(), self.cluster_state.cluster());
+            let (mut rng, cluster) = (rng(&self.seams), self.cluster_state.cluster());
             let rack = cluster.rack_of_host(&request.client_host);
             let replicas = best_first(&cluster, &before, &request.client_host, rack, &mut rng);
             located(&cluster, &before, replicas)
         };
-        self.allow_reading(user, &mut before);
+        self.tokens.allow_reading(user, &mut before);
         let tail = OpenTail {
             block: Some(block),
             holders: opened.holders,

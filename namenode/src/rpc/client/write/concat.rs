@@ -4,9 +4,10 @@ use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller, outcome};
 
-use crate::rpc::{Context, request_of, wrong_outcome};
+use super::Writes;
+use crate::rpc::{note_commits, request_of, wrong_outcome};
 
-impl Context {
+impl Writes {
     pub(in crate::rpc) async fn concat(
         &self,
         caller: Caller,
@@ -14,17 +15,17 @@ impl Context {
     ) -> Result<wire::ConcatResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         let wire::ConcatRequest { inode_id, target, sources, length, commits, .. } = request;
-        self.check_commits(client, inode_id, &commits)?;
+        self.placer.check_commits(client, inode_id, &commits)?;
         let told = commits.clone();
         let command = wire::ConcatCommand { inode_id, target, sources, length, commits: told };
         let outcome = match self.driver.propose(Some(asked), Change::Concat(command)).await {
             Ok(outcome) => outcome,
-            Err(error) => return Err(self.with_lease_time(error).await),
+            Err(error) => return Err(self.takeover.with_lease_time(error).await),
         };
         let Some(outcome::Kind::Complete(joined)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.note_commits(&commits);
+        note_commits(&self.cluster_state, &commits);
         Ok(wire::ConcatResponse {
             status: joined.status,
             under_replicated_blocks: joined.under_replicated_blocks,

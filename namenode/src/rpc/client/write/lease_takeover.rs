@@ -1,5 +1,6 @@
 //! Takes over the lease of a writer that has been unresponsive for long enough.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -9,9 +10,11 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{BeginRecoveryCommand, Outcome, outcome};
 use tracing::info;
 
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::driver::RequestContext;
 use crate::engine::namespace::view::{self, WriteView};
-use crate::rpc::Context;
+use crate::rpc::Leader;
 
 /// The retry delay in seconds that is suggested to a client while a file is under lease recovery.
 const RECOVERY_SECS: u64 = 1;
@@ -23,7 +26,17 @@ fn seconds_rounded_up(time: Duration) -> u64 {
     time.as_secs() + u64::from(time.subsec_nanos() > 0)
 }
 
-impl Context {
+/// Takes files from writers whose leases have expired.
+pub(in crate::rpc) struct LeaseTakeover {
+    driver: Driver,
+    cluster_state: Arc<ClusterState>,
+}
+
+impl LeaseTakeover {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        Self { driver: leader.driver.clone(), cluster_state: Arc::clone(&leader.cluster_state) }
+    }
+
     /// Proposes a change that takes a path's lease. If another client holds the lease and its soft limit has expired,
     /// that client's write is aborted if it is still invisible. If the file is visible, lease recovery starts and the
     /// caller is told to retry.

@@ -9,13 +9,13 @@ use doldam_proto::id::{BlockId, ClientId, InodeId};
 use doldam_proto::wire::BlockCommit;
 use doldam_runtime::planted::{Safeguard, is_off};
 
+use super::placement::Placer;
 use crate::engine::namespace::view;
-use crate::rpc::Context;
 
 /// The minimum replication unless it is configured. With it, the loss of one disk loses no acknowledged bytes.
 const MIN_REPLICATION_DEFAULT: u32 = 2;
 
-impl Context {
+impl Placer {
     /// Rejects a replication factor below `min_replication`, which no write could satisfy. Zero selects the default and
     /// is accepted.
     pub(in crate::rpc) fn check_replication(&self, replication: u32) -> Result<(), FsError> {

@@ -6,12 +6,13 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome;
 use doldam_proto::{FsError, wire};
 
+use super::Writes;
 use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::namespace::view::{self, WriteView, WritingBlock};
 use crate::rpc::client::tokens::token_user;
-use crate::rpc::{Context, request_of, wrong_outcome};
+use crate::rpc::{request_of, wrong_outcome};
 
-impl Context {
+impl Writes {
     pub(in crate::rpc) async fn recover_block(
         &self,
         caller: wire::Caller,
@@ -70,25 +71,25 @@ impl Context {
             excluded,
             holders: known,
         };
-        self.await_returning(&wish).await;
+        self.placer.await_returning(&wish).await;
         let (length, holders) = if !survivors.is_empty() && request.acknowledged >= floor.max(1) {
             (request.acknowledged, survivors)
         } else {
             let first = survivors.iter().filter(|node| known.contains(node));
             let others = known.iter().filter(|node| !survivors.contains(node));
             let all: Vec<NodeId> = first.chain(others).copied().collect();
-            let mut usable = self.usable(&all, excluded);
+            let mut usable = self.placer.usable(&all, excluded);
             usable.truncate(write.replication as usize);
             if floor > 0 && usable.is_empty() {
-                return Err(self.no_usable_holder_error(&write.path, known, &[], excluded));
+                return Err(self.placer.no_usable_holder_error(&write.path, known, &[], excluded));
             }
             (floor, usable)
         };
         let wish = BlockToPlace { holders: &holders, ..wish };
         let targets = if holders.is_empty() {
-            self.place(&write.path, &wish)?
+            self.placer.place(&write.path, &wish)?
         } else {
-            self.extend_pipeline(&write.path, write.replication, &wish)?
+            self.placer.extend_pipeline(&write.path, write.replication, &wish)?
         };
         Ok(wire::RecoverBlockCommand {
             inode_id: request.inode_id,

@@ -1,19 +1,27 @@
 //! Chooses the datanodes that a block is written to.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use doldam_proto::file::DirectoryPolicy;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
+use doldam_proto::path::FsPath;
 use doldam_proto::{FsError, wire};
+use doldam_runtime::Seams;
 use doldam_runtime::planted::{Safeguard, is_off};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
+use crate::config::NamenodeConfig;
+use crate::control::shared_state::ClusterState;
+use crate::driver::Driver;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::engine::placement::rejoin::time_to_wait;
 use crate::engine::placement::{
     PlacementPolicy, PlacementRequest, RackAware, add_small, explain, place,
 };
-use crate::rpc::{Context, check_text};
+use crate::rpc::{Leader, check_text, rng};
 
 /// The maximum number of datanodes that a writer may exclude.
 const EXCLUDED_MAX: usize = 1000;
@@ -45,7 +53,52 @@ impl<'a> BlockToPlace<'a> {
     }
 }
 
-impl Context {
+/// Chooses the replication and the datanodes of new blocks, and enforces the minimum replication.
+pub(in crate::rpc) struct Placer {
+    pub(super) driver: Driver,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) config: Arc<NamenodeConfig>,
+    pub(super) seams: Seams,
+    pub(super) stopping: CancellationToken,
+}
+
+impl Placer {
+    pub(in crate::rpc) fn new(leader: &Leader) -> Self {
+        Self {
+            driver: leader.driver.clone(),
+            cluster_state: Arc::clone(&leader.cluster_state),
+            config: Arc::clone(&leader.config),
+            seams: leader.seams.clone(),
+            stopping: leader.stopping.clone(),
+        }
+    }
+
+    /// Returns the replication factor and block size for a new file at `path`. A value of 0 is replaced by the default
+    /// of an ancestor directory, or else by the cluster's default.
+    pub(in crate::rpc) fn resolve_file_defaults(
+        &self,
+        path: &FsPath,
+        replication: u32,
+        block_bytes: u64,
+    ) -> Result<(u32, u64), FsError> {
+        let mut policy = DirectoryPolicy::default();
+        if replication == 0 || block_bytes == 0 {
+            // This read need not wait for the journal sync. The command that uses the result is journaled later, so it
+            // cannot become durable before the changes read here.
+            let (found, _) = self.driver.peek(|tables| Ok(view::inherited_policy(tables, path)?));
+            policy = found?;
+        }
+        let replication = match replication {
+            0 => policy.replication.unwrap_or(self.config.default_replication),
+            asked => asked,
+        };
+        let block_bytes = match block_bytes {
+            0 => policy.block_bytes.unwrap_or(self.config.default_block_bytes.0),
+            asked => asked,
+        };
+        Ok((replication, block_bytes))
+    }
+
     /// After a namenode restart, waits for datanodes that are expected to register again soon, if this block needs
     /// them. Returns immediately once the namenode has been up for a few seconds.
     ///
@@ -93,7 +146,7 @@ impl Context {
     ) -> Result<Vec<u32>, FsError> {
         let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
         let request = wish.request(&excluded);
-        let mut rng = self.rng();
+        let mut rng = rng(&self.seams);
         let mut placed = place(
             policy,
             &self.cluster_state.cluster(),
@@ -165,7 +218,7 @@ impl Context {
         if usable.is_empty() {
             return Err(self.no_usable_holder_error(path, &holders, &bad, wish.excluded));
         }
-        self.rng().shuffle(&mut usable);
+        rng(&self.seams).shuffle(&mut usable);
         let cluster = self.cluster_state.cluster();
         if usable.iter().any(|node| cluster.mode(*node).is_in_service()) {
             usable.retain(|node| cluster.mode(*node).is_in_service());

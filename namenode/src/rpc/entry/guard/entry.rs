@@ -111,12 +111,7 @@ impl Entry {
             (Refusal::Certain(status), _) => status,
             (Refusal::ByState(status), _) if is_for_any_member => status,
             (Refusal::ByState(status), Some(serving))
-                if serving
-                    .context
-                    .driver
-                    .confirm(serving.context.driver.ticket())
-                    .await
-                    .is_ok() =>
+                if serving.driver.confirm(serving.driver.ticket()).await.is_ok() =>
             {
                 status
             }

@@ -20,7 +20,7 @@ use futures::StreamExt;
 use tonic::{Request, Response, Status};
 
 use crate::callers::PresentedKey;
-use crate::rpc::Context;
+use crate::rpc::admin::security_service::Logins;
 use crate::rpc::entry::guard::KnownKey;
 use crate::rpc::tests::TIMEOUT;
 use crate::{ADMIN_CREDENTIALS, NamenodeConfig, NamenodeHandle, SecureMode};
@@ -127,8 +127,8 @@ impl Site {
         self.tasks.shutdown(TIMEOUT).await.unwrap();
     }
 
-    pub(super) fn context(&self) -> Arc<Context> {
-        Arc::clone(&self.handle.gate.serving().unwrap().context)
+    pub(super) fn logins(&self) -> Arc<Logins> {
+        Arc::clone(&self.handle.gate.serving().unwrap().logins)
     }
 
     fn connect(&self, tls: &Tls) -> Channel {
@@ -233,14 +233,14 @@ impl Site {
 
     /// Gets a delegation token that `yarn` may renew.
     pub(super) async fn delegate(&self, key: &AccessKey) -> Result<AccessKey, Status> {
-        Ok(self.context().get_delegation_token(self.presented(key).as_ref(), "yarn/rm@R").await?.1)
+        Ok(self.logins().get_delegation_token(self.presented(key).as_ref(), "yarn/rm@R").await?.1)
     }
 
     pub(super) async fn renew(&self, key: &AccessKey, token: &AccessKey) -> Result<u64, Status> {
-        Ok(self.context().renew_delegation_token(self.presented(key).as_ref(), token).await?)
+        Ok(self.logins().renew_delegation_token(self.presented(key).as_ref(), token).await?)
     }
 
     pub(super) async fn cancel(&self, key: &AccessKey, token: &AccessKey) -> Result<(), Status> {
-        Ok(self.context().cancel_delegation_token(self.presented(key).as_ref(), token).await?)
+        Ok(self.logins().cancel_delegation_token(self.presented(key).as_ref(), token).await?)
     }
 }
