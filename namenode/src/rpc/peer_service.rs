@@ -80,7 +80,7 @@ impl PeerApi {
         if request.member_id == 0
             || ![&request.address, &request.contacted_address]
                 .into_iter()
-                .all(|it| is_connectable(it))
+                .all(|address| is_connectable(address))
         {
             return Err(invalid(
                 "address",
@@ -142,7 +142,8 @@ impl PeerApi {
     /// Returns this namenode's member, if it is in the same `group` as the member `id`.
     fn fellow_of(&self, group: &[u8], id: u64) -> Result<Arc<Member>, FsError> {
         let member = self.gate.member();
-        let member = member.filter(|it| *group == it.identity.group.0[..] && it.has_member(id));
+        let member =
+            member.filter(|member| *group == member.identity.group.0[..] && member.has_member(id));
         member.ok_or_else(|| invalid("member_id", "it is not known as a member here"))
     }
 

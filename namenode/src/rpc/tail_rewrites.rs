@@ -40,7 +40,8 @@ impl TailRewrites {
     pub(super) async fn rewrite_tail(&self, user: &str, path: &FsPath) -> FsError {
         let rewritten = async {
             let mut outcome = self.join_rewrite(user, path)?;
-            let outcome = outcome.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+            let outcome =
+                outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
             outcome.ok_or_else(|| FsError::Unavailable { why: "it is stopping".to_owned() })?
         };
         let why = "was in a stripe, and has been rewritten".to_owned();
@@ -53,7 +54,8 @@ impl TailRewrites {
     }
 
     fn join_rewrite(&self, user: &str, path: &FsPath) -> Result<Outcome, FsError> {
-        let (mover, key) = (Arc::clone(self.gate.mover()?), (user.to_owned(), path.to_string()));
+        let mover = Arc::clone(self.gate.mover()?);
+        let key = (user.to_owned(), path.to_string());
         let mut running = self.running.lock();
         if let Some(outcome) = running.get(&key) {
             return Ok(outcome.clone());
@@ -64,7 +66,8 @@ impl TailRewrites {
         }
         let (sender, outcome) = watch::channel(None);
         running.insert(key.clone(), outcome.clone());
-        let (all, stopping) = (Arc::clone(&self.running), self.stopping.clone());
+        let all = Arc::clone(&self.running);
+        let stopping = self.stopping.clone();
         spawn_detached("tail rewrite", async move {
             let result = stopping.run_until_cancelled(mover.reopen(&key.0, &key.1)).await;
             all.lock().remove(&key);

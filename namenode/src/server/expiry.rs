@@ -54,7 +54,7 @@ pub(super) async fn run(sweeper: Sweeper, interval: Duration) {
         {
             last = id;
             let path = sweeper.driver.read(|tables| Ok(view::path_of(tables, id)?)).await;
-            let Some(path) = path.ok().flatten().and_then(|it| FsPath::parse(&it).ok()) else {
+            let Some(path) = path.ok().flatten().and_then(|text| FsPath::parse(&text).ok()) else {
                 continue;
             };
             if !is_in_trash(&path) && hadoop_trash_user(&path).is_none() {
@@ -94,7 +94,7 @@ impl Sweep<'_> {
         sleep(PAGE_PAUSE).await;
         let rules = self.sweeper.driver.read(|tables| {
             let has_moved =
-                view::path_of(tables, self.id)?.is_none_or(|it| it != self.path.as_str());
+                view::path_of(tables, self.id)?.is_none_or(|path| path != self.path.as_str());
             if has_moved || view::is_in_safe_mode(tables)? {
                 return Ok(Lifecycle::default());
             }
@@ -106,7 +106,7 @@ impl Sweep<'_> {
     async fn caller(&self, user: &str) -> Result<Caller, FsError> {
         let Sweeper { driver, who: CallerContext { callers, .. }, .. } = self.sweeper;
         let found = driver.read(|tables| {
-            if security::get(tables)?.is_some_and(|it| it.required) {
+            if security::get(tables)?.is_some_and(|record| record.required) {
                 return Ok((security::possible_user(tables, user)?, true));
             }
             Ok((security::user(tables, user)?, security::is_user_deleted(tables, user)?))
@@ -132,8 +132,8 @@ impl Sweep<'_> {
     async fn files(&mut self) -> Result<(), FsError> {
         let first = self.rules().await?;
         for key in lifecycle::swept_directories(&first.rules) {
-            let top = ObjectPath::new(self.path.as_str(), key).ok().map(|it| it.path);
-            if let Some(top) = top.filter(|it| !it.has_snapshot()) {
+            let top = ObjectPath::new(self.path.as_str(), key).ok().map(|object| object.path);
+            if let Some(top) = top.filter(|top| !top.has_snapshot()) {
                 match self.tree(&top).await {
                     Err(FsError::NotFound { .. } | FsError::NotADirectory { .. }) => {}
                     swept => swept?,

@@ -34,7 +34,8 @@ impl Reports {
         let found = self.driver.read(|tables| {
             access::check(tables, &caller, Protocol::Native, Operation::Explain, &path)?;
             let status = view::stat(tables, &path)?;
-            let (inode, first) = (status.inode, request.first_block);
+            let inode = status.inode;
+            let first = request.first_block;
             let blocks = view::file_blocks_below(tables, &path, inode, first, max)?;
             Ok((
                 status,
@@ -63,7 +64,8 @@ impl Reports {
                 self.add_repair(explained, block.id, &repair);
             }
         }
-        let (status, rule) = (Some(status.into()), RULE.to_owned());
+        let status = Some(status.into());
+        let rule = RULE.to_owned();
         Ok(wire::ExplainResponse {
             status,
             blocks: explained,

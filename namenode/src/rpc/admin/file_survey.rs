@@ -109,7 +109,10 @@ impl FileSurvey {
             return is_misplaced;
         }
         let fits = |percent| has_space(cluster, stripe, self.replication, 0, percent);
-        if self.lacks_space && !self.summary.is_blocked && kept_free.is_some_and(|it| !fits(it)) {
+        if self.lacks_space
+            && !self.summary.is_blocked
+            && kept_free.is_some_and(|bytes| !fits(bytes))
+        {
             self.summary.is_blocked = true;
             NO_SPACE.clone_into(&mut self.summary.why_replicated);
         }
@@ -126,9 +129,11 @@ impl FileSurvey {
                 stripe_id: stripe.id.0,
                 scheme: stripe.scheme.to_wire(),
                 state: stripe.state.into(),
-                margin: margin(cluster, stripe, |it| cluster.standing(it).is_live())
-                    .map(|it| it as u32),
-                members: members.map(|it| located_member(cluster, it, it.good.clone())).collect(),
+                margin: margin(cluster, stripe, |node| cluster.standing(node).is_live())
+                    .map(|margin| margin as u32),
+                members: members
+                    .map(|member| located_member(cluster, member, member.good.clone()))
+                    .collect(),
                 split_blocks: stripe.split_blocks.iter().map(|block| block.id.0).collect(),
                 misplacement: misplacement.unwrap_or_default(),
             });
@@ -138,8 +143,9 @@ impl FileSurvey {
 
     /// If a sealed stripe is to be dissolved, returns the percentage of the space that must then stay free.
     fn kept_free(&self, stripe: &Stripe) -> Option<u64> {
-        let is_replaced =
-            |it: &Shape| it.replaces(stripe.scheme, stripe.data_blocks(), stripe.layout.is_split);
+        let is_replaced = |shape: &Shape| {
+            shape.replaces(stripe.scheme, stripe.data_blocks(), stripe.layout.is_split)
+        };
         if stripe.state != StripeState::Sealed {
             None
         } else if stripe.must_dissolve {

@@ -139,7 +139,8 @@ pub(in crate::rpc) fn files(
 /// Returns `batch`, or an error instead if it has findings and this namenode is stopping or no longer leads. In both
 /// cases its datanodes may have disconnected, and their replicas then look lost.
 async fn confirm_findings(fsck: Arc<Fsck>, batch: Batch) -> Batch {
-    let is_blocked = |file: &wire::FsckFile| file.erasure.as_ref().is_some_and(|it| it.is_blocked);
+    let is_blocked =
+        |file: &wire::FsckFile| file.erasure.as_ref().is_some_and(|erasure| erasure.is_blocked);
     if !batch.iter().flatten().any(|file| has_finding(file) || is_blocked(file)) {
         return batch;
     }
@@ -279,7 +280,8 @@ impl Walk {
             if from > 0 {
                 yield_now().await;
             }
-            let (path, inode) = (&self.path, status.inode);
+            let path = &self.path;
+            let inode = status.inode;
             let read = self.fsck.driver.read(|tables| {
                 Ok(view::file_blocks_below(tables, path, inode, from, BLOCKS_PER_LOCK.get())?)
             });
@@ -310,8 +312,9 @@ impl Walk {
         cluster: &Cluster,
     ) {
         let assessment = Assessment::of(block, cluster);
-        let left = stuck
-            .and_then(|it| if it.is_missing() { Some(0) } else { it.too_few_replicas(cluster) });
+        let left = stuck.and_then(|block| {
+            if block.is_missing() { Some(0) } else { block.too_few_replicas(cluster) }
+        });
         let health = health_of(&assessment, cluster).max(match left {
             Some(0) => BlockHealth::Missing,
             Some(_) => BlockHealth::UnderReplicated,
@@ -366,7 +369,8 @@ fn denials(nodes: &[NodeId], cluster: &Cluster) -> impl Iterator<Item = String> 
 /// under-replicated.
 pub(super) fn health_of(assessment: &Assessment, cluster: &Cluster) -> BlockHealth {
     let health = assessment.health();
-    let is_degraded = assessment.stripe.as_ref().is_some_and(|it| it.is_protected && !it.is_whole);
+    let is_degraded =
+        assessment.stripe.as_ref().is_some_and(|stripe| stripe.is_protected && !stripe.is_whole);
     if health.is_missing() {
         BlockHealth::Missing
     } else if health.is_corrupt() {

@@ -26,8 +26,9 @@ impl Reports {
             let mut scanned = 0;
             let mut page = wire::ListManagedResponse::default();
             totals::scan_after(tables, InodeId(request.after), &mut |id, record| {
-                let has_quota =
-                    record.policy.is_some_and(|it| it.names_quota != 0 || it.space_quota != 0);
+                let has_quota = record
+                    .policy
+                    .is_some_and(|policy| policy.names_quota != 0 || policy.space_quota != 0);
                 found.extend((has_quota || record.snapshots > 0).then_some((
                     id,
                     record.snapshots,

@@ -35,11 +35,12 @@ pub(in crate::rpc) struct MemberApi(pub(in crate::rpc) Arc<Gate>);
 impl MemberApi {
     /// Records what the caller says about the group. On a secured cluster, only servers may speak as datanodes.
     fn listen_to(&self, request: &Request<MembersRequest>) {
-        let (gate, MembersRequest { history, unreached, datanode }) = (&self.0, request.get_ref());
+        let gate = &self.0;
+        let MembersRequest { history, unreached, datanode } = request.get_ref();
         if *datanode == 0 {
             if let Some(Peer(peer)) = request.extensions().get()
                 && let Some((_, leader)) =
-                    gate.role.other_leader().filter(|(_, it)| unreached.contains(it))
+                    gate.role.other_leader().filter(|(_, leader)| unreached.contains(leader))
             {
                 gate.role.reach.note_client(peer, leader);
             }
@@ -56,10 +57,12 @@ impl MemberApi {
     /// Returns the member with this address or external address.
     fn find(&self, field: &str, address: &str) -> Result<Member, FsError> {
         check_text(field, address)?;
-        let (address, members) = (namenode_address(address), self.0.role.view().members);
+        let address = namenode_address(address);
+        let members = self.0.role.view().members;
         let internal = members.iter().find(|member| member.address == address);
-        let external =
-            || members.iter().find(|it| !address.is_empty() && it.external_address == address);
+        let external = || {
+            members.iter().find(|member| !address.is_empty() && member.external_address == address)
+        };
         internal.or_else(external).cloned().ok_or_else(|| {
             let known: Vec<&str> = members.iter().map(|member| member.address.as_str()).collect();
             let why = format!("{address:?} is not a member; the members are {}", known.join(", "));

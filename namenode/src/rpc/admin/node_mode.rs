@@ -50,7 +50,10 @@ impl Remaining {
         let counts = cluster.mode(node).is_in_service() && cluster.standing(node).is_present();
         Self {
             count: cluster.nodes_in_service() - usize::from(counts),
-            homes: in_service(cluster).map(|it| it.identity.id).filter(|id| *id != node).collect(),
+            homes: in_service(cluster)
+                .map(|other| other.identity.id)
+                .filter(|id| *id != node)
+                .collect(),
         }
     }
 }
@@ -160,7 +163,7 @@ impl NodeAdmin {
                     let mut shapes = BTreeSet::new();
                     for id in &blocks {
                         let block = view::block(tables, *id)?.filter(|block| !block.unlinked);
-                        if let Some(stripe) = block.as_ref().and_then(|it| it.stripe.as_ref())
+                        if let Some(stripe) = block.as_ref().and_then(|block| block.stripe.as_ref())
                             && shapes.insert((stripe.scheme, stripe.members.len()))
                         {
                             self.check_stripe_can_move(tables, node, *id, stripe, remaining)?;
@@ -211,7 +214,8 @@ impl NodeAdmin {
         stripe: &Stripe,
         remaining: &Remaining,
     ) -> Result<(), NamespaceError> {
-        let (cluster, width) = (self.cluster_state.cluster(), stripe.members.len());
+        let cluster = self.cluster_state.cluster();
+        let width = stripe.members.len();
         let rule = Rule::best(&cluster, stripe.scheme, width, &cluster.summary().staying);
         let homes = remaining.homes.iter().filter_map(|id| cluster.node(*id));
         let remaining = rule.capacity(&Domains::of(homes));
@@ -336,7 +340,7 @@ pub(in crate::rpc) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a N
         there.extend(current().filter(|node| node.identity.address == text || is_on_host(node)));
         // An offline datanode's last address may now be that of another.
         if let Some(owner) =
-            there.iter().copied().find(|it| it.is_connected() && it.identity.address == text)
+            there.iter().copied().find(|node| node.is_connected() && node.identity.address == text)
         {
             return Ok(owner);
         }
@@ -361,13 +365,14 @@ pub(super) fn has_name(node: &Node, name: &str) -> bool {
 
 /// Builds a datanode's report, without its decommissioning or maintenance progress.
 fn datanode(node: &Node, now: Uptime) -> wire::DatanodeReport {
-    let volumes =
-        node.load.volumes.iter().filter(|it| is_in_service(it)).map(|volume| wire::WorkingVolume {
+    let volumes = node.load.volumes.iter().filter(|volume| is_in_service(volume)).map(|volume| {
+        wire::WorkingVolume {
             path: volume.path.clone(),
             sync_us: volume.sync_us,
             capacity: volume.capacity,
             available: volume.available,
-        });
+        }
+    });
     let external_address = node.external_address.clone();
     wire::DatanodeReport {
         node: Some(wire::NodeAddress { external_address, ..node.to_address().into() }),

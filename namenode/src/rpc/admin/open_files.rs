@@ -96,10 +96,10 @@ impl Reports {
         // A datanode in maintenance returns, so another live one can stand in for it. An upgrade depends on that.
         let stand_ins: Vec<NodeId> = {
             let cluster = self.cluster_state.cluster();
-            let live = cluster
-                .nodes()
-                .filter(|it| returns && it.standing().is_live() && it.mode.is_in_service());
-            live.map(|it| it.identity.id).collect()
+            let live = cluster.nodes().filter(|other| {
+                returns && other.standing().is_live() && other.mode.is_in_service()
+            });
+            live.map(|other| other.identity.id).collect()
         };
         let page = FILES_PER_LOCK.get();
         for _ in 0..KEPT_INODES_MAX.div_ceil(page) {
@@ -183,7 +183,7 @@ impl Reports {
             let under_replicated = short.len() as u64;
             let mut files = wire::OpenFiles { reserved, under_replicated, ..Default::default() };
             // A write may have ended since the lock was released.
-            let path = |inode| view::unfinished_write(tables, inode).map(|it| Some(it?.path));
+            let path = |inode| view::unfinished_write(tables, inode).map(|write| Some(write?.path));
             for holder in holders {
                 files.holders.push(wire::SpaceHolder {
                     user: holder.owner,
@@ -196,8 +196,8 @@ impl Reports {
                 files.under_replicated_paths.extend(path(*inode)?);
             }
             // A file without a path has been deleted since its last attempt.
-            let mut paths = view::paths_of_blocks(tables, stuck.iter().map(|it| it.block))?;
-            let named = |it: &StuckFile| Some(self.stuck_file(it, paths.remove(&it.block)?));
+            let mut paths = view::paths_of_blocks(tables, stuck.iter().map(|file| file.block))?;
+            let named = |file: &StuckFile| Some(self.stuck_file(file, paths.remove(&file.block)?));
             files.stuck = stuck.iter().filter_map(named).collect();
             Ok(files)
         });
@@ -272,7 +272,7 @@ impl Controls {
                 .visit_open_files(|tables, inode| {
                     if found.is_none() {
                         found = view::unfinished_write(tables, inode)?
-                            .filter(|it| it.path == path.as_str());
+                            .filter(|write| write.path == path.as_str());
                     }
                     Ok(())
                 })

@@ -36,7 +36,8 @@ impl NodeAdmin {
         check_text("node", &request.node)?;
         let _deciding = self.deciding.lock().await;
         let (node, is_forgotten) = find_to_forget(&self.cluster_state.cluster(), &request.node)?;
-        let (id, address) = (node.identity.id, node.to_address());
+        let id = node.identity.id;
+        let address = node.to_address();
         // This lock keeps the datanode from registering, so it stays offline after the check below.
         let _claim = self.admission.claims.lock(node.identity.uuid, &node.identity.address)?;
         let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };

@@ -46,7 +46,10 @@ impl NodeAdmin {
     fn check_names(&self, counts: &Counts<'_>) -> Result<(), FsError> {
         let cluster = self.cluster_state.cluster();
         // A name is not stored if its datanode last registered below feature level 12.
-        if cluster.returning(self.cluster_state.now()).any(|(it, _)| it.identity.name.is_empty()) {
+        if cluster
+            .returning(self.cluster_state.now())
+            .any(|(node, _)| node.identity.name.is_empty())
+        {
             return Err(still_registering());
         }
         // The upgrade that fixes an installation whose datanodes never started must pass.
@@ -161,7 +164,7 @@ impl NodeAdmin {
         let newly_leaving = leaving.iter().filter(|id| {
             cluster
                 .node(**id)
-                .is_some_and(|it| !it.mode.is_draining() && it.replaced_by().is_none())
+                .is_some_and(|node| !node.mode.is_draining() && node.replaced_by().is_none())
         });
         cluster.hosts(homes).len() == 1
             && cluster.hosts(homes.iter().chain(newly_leaving)).len() > 1

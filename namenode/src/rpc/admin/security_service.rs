@@ -133,8 +133,8 @@ service!(
                     superuser,
                     key_expires_ms,
                     required,
-                    principal: kerberos.map(|it| it.principal.clone()).unwrap_or_default(),
-                    real_user: kerberos.and_then(|it| it.real_user.clone()).unwrap_or_default(),
+                    principal: kerberos.map(|login| login.principal.clone()).unwrap_or_default(),
+                    real_user: kerberos.and_then(|login| login.real_user.clone()).unwrap_or_default(),
                 })
             };
             self.responder.answer(Method::WhoAmI, answer).await
@@ -306,7 +306,9 @@ impl Logins {
     async fn secrets_for_tokens(&self) -> Result<wire::Secrets, FsError> {
         let secrets = self.role.security.record(&self.driver).await?.secrets;
         let why = "the leader has not created the credential key yet".to_owned();
-        secrets.filter(|it| it.credential_key.is_some()).ok_or(FsError::Unavailable { why })
+        secrets
+            .filter(|secrets| secrets.credential_key.is_some())
+            .ok_or(FsError::Unavailable { why })
     }
 
     /// Returns the credential key, to sign new credentials for the caller who presented `key`.
@@ -315,7 +317,12 @@ impl Logins {
     fn signer_for(&self, key: &PresentedKey, secrets: &wire::Secrets) -> Result<Secret, FsError> {
         let signer = authority::credential_key(&self.role.security.keyring, secrets)?
             .expect("the secrets include it");
-        if key.kerberos.as_ref().and_then(|it| it.signer).is_some_and(|it| it != signer.hash()) {
+        if key
+            .kerberos
+            .as_ref()
+            .and_then(|login| login.signer)
+            .is_some_and(|hash| hash != signer.hash())
+        {
             let path = format!("user {}", key.user);
             return Err(FsError::NotAllowed { path, why: LOGIN_ENDED.to_owned() });
         }
@@ -357,8 +364,8 @@ impl SecurityAdmin {
             let user =
                 self.driver.read(|tables| Ok(security::user(tables, &exposed.user)?)).await?;
             let mut keys = user.into_iter().flat_map(|user| user.keys);
-            if keys.any(|it| {
-                short_id(&it.hash) == exposed.id && !(1..=now_ms).contains(&it.expires_ms)
+            if keys.any(|stored| {
+                short_id(&stored.hash) == exposed.id && !(1..=now_ms).contains(&stored.expires_ms)
             }) {
                 usable.push(exposed);
             }
@@ -373,7 +380,8 @@ impl SecurityAdmin {
     async fn security_status(&self) -> Result<wire::SecurityStatusResponse, FsError> {
         let record = self.role.security.record(&self.driver).await?;
         let mut servers = self.enrolled_servers().await?;
-        let (secrets, wall_ms) = (record.secrets.unwrap_or_default(), self.seams.clock.wall_ms());
+        let secrets = record.secrets.unwrap_or_default();
+        let wall_ms = self.seams.clock.wall_ms();
         servers
             .sort_by(|a, b| (a.role, a.node_id, &a.address).cmp(&(b.role, b.node_id, &b.address)));
         for server in &mut servers {
@@ -383,20 +391,24 @@ impl SecurityAdmin {
                 report.cluster_keys.retain(|id| *id == secrets.cluster_key);
             }
         }
-        let trusted = secrets.authorities.iter().filter(|it| !it.retired);
-        let valid = record.join_tokens.iter().filter(|it| it.expires_ms > wall_ms && it.uses > 0);
+        let trusted = secrets.authorities.iter().filter(|authority| !authority.retired);
+        let valid =
+            record.join_tokens.iter().filter(|token| token.expires_ms > wall_ms && token.uses > 0);
         let valid_join_tokens: Vec<_> = valid
-            .map(|it| wire::JoinTokenStatus {
-                id: short_id(&it.hash),
-                expires_ms: it.expires_ms,
-                uses: it.uses,
+            .map(|token| wire::JoinTokenStatus {
+                id: short_id(&token.hash),
+                expires_ms: token.expires_ms,
+                uses: token.uses,
             })
             .collect();
         Ok(wire::SecurityStatusResponse {
             required: record.required,
             wall_ms,
             authorities: trusted
-                .map(|it| AuthorityStatus { id: it.id, expires_ms: it.expires_ms })
+                .map(|authority| AuthorityStatus {
+                    id: authority.id,
+                    expires_ms: authority.expires_ms,
+                })
                 .collect(),
             unenrolled: self.servers_without(&servers, true, |_| true),
             plain_callers: if record.required {
@@ -424,22 +436,24 @@ impl SecurityAdmin {
         with_datanodes: bool,
         is_wanted: impl Fn(&wire::ServerReport) -> bool,
     ) -> Vec<String> {
-        let ready =
-            servers.iter().filter(|it| !it.revoked && it.report.as_ref().is_some_and(&is_wanted));
+        let ready = servers
+            .iter()
+            .filter(|server| !server.revoked && server.report.as_ref().is_some_and(&is_wanted));
         let (namenodes, others): (Vec<_>, Vec<_>) =
-            ready.partition(|it| it.role() == ServerRole::Namenode);
+            ready.partition(|server| server.role() == ServerRole::Namenode);
         let members = self.role.view().members.into_iter().map(|member| member.address);
-        let members = members.filter(|address| namenodes.iter().all(|it| it.address != *address));
+        let members =
+            members.filter(|address| namenodes.iter().all(|server| server.address != *address));
         let mut missing: Vec<String> =
             members.map(|address| format!("namenode {address}")).collect();
         if with_datanodes {
             let ready: std::collections::BTreeSet<u32> =
-                others.iter().map(|it| it.node_id).collect();
+                others.iter().map(|server| server.node_id).collect();
             let cluster = self.cluster_state.cluster();
             let live = cluster.nodes().filter(|node| node.standing().is_live());
             missing.extend(
-                live.filter(|it| !ready.contains(&it.identity.id.0))
-                    .map(|it| it.to_address().to_string()),
+                live.filter(|node| !ready.contains(&node.identity.id.0))
+                    .map(|node| node.to_address().to_string()),
             );
         }
         missing

@@ -71,7 +71,8 @@ impl Batch<'_> {
         let start = |(index, call)| async move { (index, self.run(call).await) };
         let mut running: FuturesUnordered<_> = calls.into_iter().enumerate().map(start).collect();
         let mut next = running.next().await;
-        let (deadline, mut bytes) = (Instant::now() + STRAGGLER_WAIT, 0);
+        let deadline = Instant::now() + STRAGGLER_WAIT;
+        let mut bytes = 0;
         while let Some((index, result)) = next {
             bytes += result.as_ref().map_or(0, Bytes::len);
             results[index] = match result {

@@ -89,7 +89,8 @@ impl DeferredFlushes {
         let mut current = BTreeSet::new();
         loop {
             let reading = self.driver.read(|tables| {
-                let (mut open, mut behind) = (OpenFiles::default(), Vec::new());
+                let mut open = OpenFiles::default();
+                let mut behind = Vec::new();
                 let found = read(tables, &mut open)?;
                 for inode in open.0.into_iter().filter(|inode| !current.contains(inode)) {
                     behind.extend(view::deferred_block(tables, inode)?);
@@ -140,8 +141,9 @@ impl DeferredFlushes {
     /// Records the last flushes of the pipeline that the one in `token` replaces. The writer has left that pipeline, so
     /// there can be no more. This must precede the resumption, which truncates the replicas.
     pub(in crate::rpc) async fn end_deferral(&self, token: &BlockToken) -> Result<(), FsError> {
-        let is_replaced =
-            |it: &DeferredBlock| it.id.0 == token.block_id && it.generation.0 < token.generation;
+        let is_replaced = |block: &DeferredBlock| {
+            block.id.0 == token.block_id && block.generation.0 < token.generation
+        };
         let Some(block) = self.deferred_block(InodeId(token.inode_id)).await?.filter(is_replaced)
         else {
             return Ok(());

@@ -74,7 +74,7 @@ impl ClientApi {
                 && [&self.local_addr]
                     .into_iter()
                     .chain(&self.config.http)
-                    .any(|it| !is_loopback(it)),
+                    .any(|address| !is_loopback(address)),
             group: Some(self.role.view()).filter(|view| !view.group_id.is_empty()),
         })
     }

@@ -113,7 +113,8 @@ impl ErasurePolicies {
         let read = self.driver.read(|tables| {
             let found = stripes::policies(tables, InodeId(request.after), POLICIES_PER_PAGE)?;
             let last = found.last().filter(|_| found.len() == POLICIES_PER_PAGE);
-            let (mut policies, next) = (Vec::new(), last.map_or(0, |(id, _)| id.0));
+            let mut policies = Vec::new();
+            let next = last.map_or(0, |(id, _)| id.0);
             for (id, policy) in found.into_iter().filter(|(_, policy)| policy.scheme != 0) {
                 if let Some(described) = self.described(tables, id, policy)?
                     && may_find(tables, &caller, &described.path)?
@@ -133,9 +134,12 @@ impl ErasurePolicies {
         inode: InodeId,
         policy: ErasurePolicy,
     ) -> Result<Option<wire::DirectoryErasurePolicy>, StoreError> {
-        let scheme = Scheme::from_wire(policy.scheme).filter(|it| *it != Scheme::Replicated);
-        let blocked = |it| obstacle(&self.cluster_state.cluster(), it, policy.ignore_topology);
-        let (policy, obstacle) = (Some(policy), scheme.and_then(blocked).unwrap_or_default());
+        let scheme =
+            Scheme::from_wire(policy.scheme).filter(|scheme| *scheme != Scheme::Replicated);
+        let blocked =
+            |scheme| obstacle(&self.cluster_state.cluster(), scheme, policy.ignore_topology);
+        let policy = Some(policy);
+        let obstacle = scheme.and_then(blocked).unwrap_or_default();
         let path = view::path_of(tables, inode)?;
         Ok(path.map(|path| wire::DirectoryErasurePolicy { path, policy, obstacle }))
     }
@@ -152,7 +156,7 @@ impl ErasurePolicies {
         let mut blocked = Vec::new();
         for (id, policy) in stripes::policies(tables, InodeId(0), POLICIES_PER_PAGE)? {
             let described = self.described(tables, id, policy)?;
-            blocked.extend(described.filter(|it| !it.obstacle.is_empty()));
+            blocked.extend(described.filter(|policy| !policy.obstacle.is_empty()));
         }
         blocked.truncate(BLOCKED_MAX);
         let (coded_bytes, saved_bytes) = view::coded_bytes(tables, &FsPath::root())?;

@@ -65,7 +65,8 @@ impl Locator {
         let path = view::parse_path(&request.path)?;
         check_text("client_host", &request.client_host)?;
         let wanted_rack = rack_of(&request)?;
-        let (offset, max) = (request.offset, request.max_blocks);
+        let offset = request.offset;
+        let max = request.max_blocks;
         let expected = InodeId(request.expected_inode_id);
         let bucket =
             (!request.bucket.is_empty()).then(|| view::parse_path(&request.bucket)).transpose()?;
@@ -131,7 +132,8 @@ impl Locator {
             wire::LocatedBlock { pieces, ..self::located(&cluster, &block, replicas) }
         });
         let mut blocks: Vec<_> = blocks.collect();
-        let (status, client_rack) = (Some(located.status.into()), rack.to_owned());
+        let status = Some(located.status.into());
+        let client_rack = rack.to_owned();
         drop(cluster);
         let user = token_user(caller);
         for block in &mut blocks {

@@ -42,11 +42,12 @@ fn rebuilders(cluster: &Cluster, stripe: &Stripe, position: usize) -> Vec<NodeId
         return Vec::new();
     };
     let is_present =
-        |member: &Member| member.good.iter().any(|it| cluster.standing(*it).is_present());
-    let present = stripe.members.iter().filter(|it| it.id != block.id && is_present(it)).count();
+        |member: &Member| member.good.iter().any(|node| cluster.standing(*node).is_present());
+    let present =
+        stripe.members.iter().filter(|member| member.id != block.id && is_present(member)).count();
     let pieces = stripe.pieces_of(block.id);
     if present < stripe.data_blocks()
-        && !pieces.clone().is_some_and(|it| stripe.members[it].iter().all(is_present))
+        && !pieces.clone().is_some_and(|range| stripe.members[range].iter().all(is_present))
     {
         return Vec::new();
     }
@@ -91,12 +92,14 @@ fn add_for(
 /// Returns the pieces of a split block that has no live replica, each with its locations.
 pub(in crate::rpc) fn pieces(cluster: &Cluster, block: &Block) -> Vec<wire::LocatedBlock> {
     let is_lost = !block.good.iter().any(|node| cluster.standing(*node).is_live());
-    let Some(stripe) = block.stripe.as_ref().filter(|it| is_lost && it.is_protected()) else {
+    let Some(stripe) = block.stripe.as_ref().filter(|stripe| is_lost && stripe.is_protected())
+    else {
         return Vec::new();
     };
     let located = |position: usize| {
         let piece = &stripe.members[position];
-        let mut nodes: Vec<_> = piece.good.iter().filter_map(|it| cluster.address(*it)).collect();
+        let mut nodes: Vec<_> =
+            piece.good.iter().filter_map(|node| cluster.address(*node)).collect();
         nodes.sort_by_key(|node| node.state);
         add_for(cluster, stripe, position, &piece.good, &mut nodes);
         let mut replicas: Vec<wire::NodeAddress> = nodes.into_iter().map(Into::into).collect();
@@ -114,14 +117,17 @@ impl Locator {
         enrolled: Option<NodeId>,
         request: wire::LocateStripeRequest,
     ) -> Result<wire::LocateStripeResponse, FsError> {
-        let (id, caller) = (BlockId(request.block_id), enrolled.unwrap_or(NodeId(request.node_id)));
+        let id = BlockId(request.block_id);
+        let caller = enrolled.unwrap_or(NodeId(request.node_id));
         let needs_tokens = !request.token.is_empty() || self.role.security.is_required();
         if needs_tokens {
             self.check_reader(&request, enrolled)?;
         }
         let block = self.driver.read(|tables| Ok(view::block(tables, id)?)).await?;
-        let stripe =
-            block.as_ref().and_then(|it| it.stripe.as_ref()).filter(|it| it.is_protected());
+        let stripe = block
+            .as_ref()
+            .and_then(|block| block.stripe.as_ref())
+            .filter(|stripe| stripe.is_protected());
         let (Some(block), Some(stripe)) = (&block, stripe) else {
             return Ok(wire::LocateStripeResponse::default());
         };
@@ -130,7 +136,8 @@ impl Locator {
         let mut sources = live_sources(&cluster, stripe, position);
         sources.sort_by_key(|(_, node)| *node != caller);
         let mut located = located_stripe(&cluster, stripe, &sources, false);
-        let is_lost = block.good.iter().all(|it| *it == caller || !cluster.standing(*it).is_live());
+        let is_lost =
+            block.good.iter().all(|node| *node == caller || !cluster.standing(*node).is_live());
         let is_rebuilder = rebuilders(&cluster, stripe, position).contains(&caller);
         drop(cluster);
         if needs_tokens {

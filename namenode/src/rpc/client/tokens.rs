@@ -25,7 +25,8 @@ pub(in crate::rpc) fn claims(
 ) -> AccessClaims {
     let nodes =
         nodes.iter().map(|node| TokenNode { node_id: node.node_id, address: node.address.clone() });
-    let (operation, user) = (operation.into(), user.to_owned());
+    let operation = operation.into();
+    let user = user.to_owned();
     AccessClaims { operation, block_id, user, nodes: nodes.collect(), ..AccessClaims::default() }
 }
 
@@ -106,7 +107,8 @@ impl BlockTokens {
 
     /// Checks that this cluster signed `token`. Does not check its expiry.
     pub(in crate::rpc) fn verify_token(&self, token: &Bytes) -> Result<Token, TokenError> {
-        let (token, keys) = (Token::decode(token)?, self.role.security.block_keys());
+        let token = Token::decode(token)?;
+        let keys = self.role.security.block_keys();
         let key = keys.iter().find(|key| key.id == token.claims().key_id);
         key.ok_or(TokenError::UnknownKey)?.verify(&token).map(|()| token)
     }

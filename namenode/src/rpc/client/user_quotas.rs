@@ -32,7 +32,11 @@ impl Files {
         let is_set = [names_quota, space_quota].iter().flatten().any(|quota| *quota != 0);
         if is_set
             && caller.authenticated
-            && self.driver.read(|it| Ok(security::possible_user(it, &user)?)).await?.is_none()
+            && self
+                .driver
+                .read(|tables| Ok(security::possible_user(tables, &user)?))
+                .await?
+                .is_none()
         {
             let why = "it does not exist; create it with `doldam admin user create`".to_owned();
             return Err(FsError::NotAllowed { path: format!("user {user}"), why });

@@ -73,7 +73,8 @@ impl Writes {
         caller: Caller,
         request: wire::CreateRequest,
     ) -> Result<wire::CreateResponse, FsError> {
-        let (path, user) = (view::parse_path(&request.path)?, token_user(&caller));
+        let path = view::parse_path(&request.path)?;
+        let user = token_user(&caller);
         let owner = caller.user.clone();
         let (asked, client) = request_of(caller, request.request.clone())?;
         let mut command = self.create_command(&path, &request)?;
@@ -223,8 +224,9 @@ impl Writes {
         self.placer.check_commits(client, request.inode_id, &request.commits)?;
         let inode = InodeId(request.inode_id);
         let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
-        let write =
-            write.filter(|it| it.client == client).ok_or(FsError::LeaseLost { inode: inode.0 })?;
+        let write = write
+            .filter(|write| write.client == client)
+            .ok_or(FsError::LeaseLost { inode: inode.0 })?;
         self.check_open_blocks(&request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wish = BlockToPlace {
@@ -260,8 +262,10 @@ impl Writes {
             return Err(wrong_outcome());
         };
         note_commits(&self.cluster_state, &request.commits);
-        let (id, generation) = (BlockId(allocated.block_id), allocated.generation);
-        let (index, targets) = (request.index, &allocated.targets);
+        let id = BlockId(allocated.block_id);
+        let generation = allocated.generation;
+        let index = request.index;
+        let targets = &allocated.targets;
         let block =
             self.allocated(user.as_deref(), id, generation, index, targets, write.block_bytes);
         Ok(wire::AllocateBlockResponse { block: Some(block) })
@@ -275,7 +279,8 @@ impl Writes {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         self.placer.check_commits(client, request.inode_id, &request.commits)?;
-        let (inode_id, commits) = (request.inode_id, request.commits.clone());
+        let inode_id = request.inode_id;
+        let commits = request.commits.clone();
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
         note_commits(&self.cluster_state, &request.commits);

@@ -79,13 +79,15 @@ impl Admission {
         let ours = self.driver.cluster_id();
         if let Some(theirs) = cluster.filter(|theirs| *theirs != ours) {
             self.log_refusal(claim, &self.cluster_state.refuse_foreign(claim, theirs));
-            let (expected, found) = (ours.to_string(), theirs.to_string());
+            let expected = ours.to_string();
+            let found = theirs.to_string();
             return Err(FsError::WrongCluster { expected, found });
         }
         let guard = self.claims.lock(claim.uuid, &claim.address)?;
         let Err(refusal) = self.cluster_state.admit(claim) else { return Ok(guard) };
         let described = self.log_refusal(claim, &refusal);
-        let (path, reason) = (format!("datanode at {}", claim.address), described.reason);
+        let path = format!("datanode at {}", claim.address);
+        let reason = described.reason;
         Err(match refusal.confirmed_at {
             Some(_) => {
                 FsError::NotAllowed { path, why: format!("{reason}; {}", described.next_step) }
@@ -113,7 +115,10 @@ impl Admission {
         let mut refused: Vec<_> = cluster.refused().collect();
         // A datanode that restarted has one entry for each process. Report it only once.
         refused.dedup_by_key(|(claim, _)| (claim.uuid, claim.address.clone()));
-        refused.into_iter().map(|(claim, it)| self.describe(&cluster, claim, it)).collect()
+        refused
+            .into_iter()
+            .map(|(claim, refusal)| self.describe(&cluster, claim, refusal))
+            .collect()
     }
 
     fn describe(
@@ -122,8 +127,11 @@ impl Admission {
         claim: &Claim,
         refusal: &Refusal,
     ) -> wire::RefusedDatanode {
-        let name =
-            |id| cluster.address(id).map_or_else(|| format!("datanode {id}"), |it| it.to_string());
+        let name = |id| {
+            cluster
+                .address(id)
+                .map_or_else(|| format!("datanode {id}"), |address| address.to_string())
+        };
         let (cause, reason, next_step) = match refusal.conflict {
             Conflict::DuplicateIdentity(id) => (
                 RefusalCause::DuplicateIdentity,

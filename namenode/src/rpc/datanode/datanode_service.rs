@@ -226,7 +226,8 @@ impl Registrar {
         request: wire::RegisterRequest,
     ) -> Result<wire::RegisterResponse, FsError> {
         if request.protocol_version != PROTOCOL_VERSION {
-            let (expected, found) = (PROTOCOL_VERSION, request.protocol_version);
+            let expected = PROTOCOL_VERSION;
+            let found = request.protocol_version;
             return Err(FsError::WrongVersion { expected, found });
         }
         heartbeat::check_release(&request.version)?;
@@ -248,7 +249,8 @@ impl Registrar {
             return Err(BadMessage::new("external_address", why).into());
         }
         let rack = normal_rack(&request.rack).map_err(|why| BadMessage::new("rack", why))?;
-        let (address, incarnation) = (request.address, request.incarnation);
+        let address = request.address;
+        let incarnation = request.incarnation;
         let claim = Claim { address: address.clone(), uuid, incarnation };
         let _admitted = self.admission.admit(&claim, their_cluster)?;
         let change = Change::RegisterNode(RegisterNodeCommand {
@@ -458,7 +460,9 @@ impl Link {
     /// Returns this stream's session. The first heartbeat opens the session.
     fn session(&mut self, node: NodeId, epoch: u64) -> Result<Session, FsError> {
         let refused = FsError::NotRegistered { node: node.0 };
-        if epoch != self.shared.driver.epoch().0 || self.enrolled.is_some_and(|it| it != node) {
+        if epoch != self.shared.driver.epoch().0
+            || self.enrolled.is_some_and(|enrolled| enrolled != node)
+        {
             return Err(refused);
         }
         if let Some(open) = &self.open {

@@ -149,7 +149,8 @@ fn load(
 /// Converts an entry of an incremental block report. Returns `None` for an unknown kind, which a newer datanode may
 /// send.
 fn replica_event(node: NodeId, event: wire::ReplicaEvent) -> Result<Option<Event>, BadMessage> {
-    let (block, generation) = (BlockId(event.block_id), Generation(event.generation));
+    let block = BlockId(event.block_id);
+    let generation = Generation(event.generation);
     Ok(match event.kind() {
         Kind::Unspecified => None,
         Kind::Stored => {

@@ -71,7 +71,8 @@ impl InheritedStripes {
 impl RestoreGuard {
     /// Looks at the stripes, if that is due. Fails if `node` must register again.
     pub(super) async fn watch_inherited_stripes(&self, node: NodeId) -> Result<(), FsError> {
-        let (state, now) = (&self.inherited_stripes.0, self.seams.clock.now());
+        let state = &self.inherited_stripes.0;
+        let now = self.seams.clock.now();
         let is_due = state
             .lock()
             .check_at

@@ -68,7 +68,8 @@ impl Fairness {
         serve: impl FnOnce(Request<Body>) -> Answer,
     ) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
-        let (holder, session) = (holder_of(&head), head.extensions.get::<Arc<Session>>().cloned());
+        let holder = holder_of(&head);
+        let session = head.extensions.get::<Arc<Session>>().cloned();
         let connection = session.as_ref().and_then(|session| session.attached::<UserConnection>());
         if connection.is_some_and(|connection| !connection.join(&self.connections, &holder)) {
             return Err(self.refusal("connections").into());

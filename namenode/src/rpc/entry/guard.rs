@@ -290,7 +290,8 @@ impl Guard<'_> {
                 let refusal = keys::unknown(self.gate, &key);
                 // A gateway reports an HTTPS request without a usable key as one with a secret of zeros.
                 if key.secret.0 != [0; 32] {
-                    let (hash, user) = (key.secret.hash(), key.user);
+                    let hash = key.secret.hash();
+                    let user = key.user;
                     self.request.extensions.insert(PresentedKey {
                         user,
                         hash,
@@ -345,7 +346,8 @@ impl Guard<'_> {
         let certificate =
             session.certificate.ok_or_else(|| certain("the caller has no server certificate"))?;
         let server = self.peek(|tables| security::server(tables, &certificate.key_id))?;
-        let server = server.filter(|it| certificate.role.is_none_or(|role| role == it.role()));
+        let server =
+            server.filter(|server| certificate.role.is_none_or(|role| role == server.role()));
         let server = server.ok_or_else(|| by_state(INVALID_SERVER_KEY))?;
         if server.revoked {
             return Err(revoked());
@@ -361,13 +363,14 @@ impl Guard<'_> {
             .unwrap_or_default()
             .parse::<JoinToken>();
         let token = token.map_err(|bad| certain(&bad.to_string()))?;
-        let (hash, now_ms) = (token.secret.hash(), self.gate.role.security.seams.clock.wall_ms());
+        let hash = token.secret.hash();
+        let now_ms = self.gate.role.security.seams.clock.wall_ms();
         let is_valid = self.peek(|tables| {
             let tokens = security::get(tables)?.unwrap_or_default().join_tokens;
             // A join token stays valid after use until it expires, so that a server whose response was lost can retry.
-            Ok(tokens
-                .iter()
-                .any(|it| hash == it.hash[..] && it.role() == token.role && it.expires_ms > now_ms))
+            Ok(tokens.iter().any(|stored| {
+                hash == stored.hash[..] && stored.role() == token.role && stored.expires_ms > now_ms
+            }))
         })?;
         if !is_valid {
             return Err(by_state(

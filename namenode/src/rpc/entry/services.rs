@@ -126,8 +126,9 @@ impl Serving {
     /// Runs a call, after the part of a proxy user's check for which the guard cannot wait.
     fn call(self: Arc<Self>, request: Request<Body>) -> Answer {
         let key = request.extensions().get::<PresentedKey>();
-        let is_pending =
-            |key: &&PresentedKey| key.kerberos.as_ref().is_some_and(|it| it.proxy_groups.is_some());
+        let is_pending = |key: &&PresentedKey| {
+            key.kerberos.as_ref().is_some_and(|login| login.proxy_groups.is_some())
+        };
         let Some(key) = key.filter(is_pending).cloned() else { return self.route(request) };
         Box::pin(async move {
             let Err(error) = self.callers.check_proxy(Some(&key)).await else {
@@ -228,7 +229,7 @@ impl Service<Request<Incoming>> for Services {
             MEMBER => {
                 let mut member = member.clone();
                 return entry.call(request, |request| {
-                    fairly(&entry.gate, request, move |it| member.call(it))
+                    fairly(&entry.gate, request, move |request| member.call(request))
                 });
             }
             PEER => {
@@ -237,8 +238,9 @@ impl Service<Request<Incoming>> for Services {
             _ => return refuse(Status::unimplemented("")),
         }
         if let Some(serving) = entry.gate.serving() {
-            return entry
-                .call(request, |request| fairly(&entry.gate, request, move |it| serving.call(it)));
+            return entry.call(request, |request| {
+                fairly(&entry.gate, request, move |request| serving.call(request))
+            });
         }
         let later = Arc::clone(entry);
         entry.screen(request, move |request| {
@@ -247,7 +249,7 @@ impl Service<Request<Incoming>> for Services {
                     Err(refusal) => refuse(refusal.into()),
                     // Authorize the call again, this time against the leader's metadata.
                     Ok(serving) => later.call(request, |request| {
-                        fairly(&later.gate, request, move |it| serving.call(it))
+                        fairly(&later.gate, request, move |request| serving.call(request))
                     }),
                 };
                 answer.await

@@ -88,8 +88,8 @@ impl Invocation<'_> {
     ) -> Reply<wire::OpenFilesResponse> {
         self.require_superuser("list open files")?;
         let prefix = request.path.as_deref().map_or(Ok(FsPath::root()), parse_path)?;
-        let is_filtered =
-            !request.selections.is_empty() && !request.selections().any(|it| it == Selection::All);
+        let is_filtered = !request.selections.is_empty()
+            && !request.selections().any(|selection| selection == Selection::All);
         let leaving: Option<Vec<NodeId>> = is_filtered.then(|| {
             let cluster = self.context.cluster_state.cluster();
             let nodes = cluster.nodes().filter(|node| matches!(node.mode, Mode::Draining { .. }));
@@ -114,9 +114,11 @@ impl Invocation<'_> {
         request: wire::CorruptFilesRequest,
     ) -> Reply<wire::CorruptFilesResponse> {
         self.require_superuser("list corrupt files")?;
-        let (path, listed) = (parse_path(&request.path)?, request.cookie().parse().unwrap_or(0));
+        let path = parse_path(&request.path)?;
+        let listed = request.cookie().parse().unwrap_or(0);
         let state = &self.context.cluster_state;
-        let (mut paths, mut found) = (Vec::new(), 0_usize);
+        let mut paths = Vec::new();
+        let mut found = 0_usize;
         if !state.is_complete() || state.repair().counts.missing > 0 {
             let asked = FsckRequest { only_findings: true, ..FsckRequest::default() };
             let mut files = pin!(fsck::files(Arc::clone(&self.context.fsck), None, path, asked));

@@ -43,7 +43,7 @@ impl Layer {
             Self::Kerberos(halves) => halves
                 .1
                 .unwrap(message)
-                .map_err(|it| Exception::new(class::RPC_SERVER, it.to_string())),
+                .map_err(|error| Exception::new(class::RPC_SERVER, error.to_string())),
         }
     }
 }
@@ -73,11 +73,11 @@ impl Buffers {
     }
 
     pub(super) fn unread(&self) -> usize {
-        self.plain.input.len() + self.wrapped.as_ref().map_or(0, |it| it.input.len())
+        self.plain.input.len() + self.wrapped.as_ref().map_or(0, |wrapped| wrapped.input.len())
     }
 
     pub(super) fn unsent(&self) -> usize {
-        self.plain.output.len() + self.wrapped.as_ref().map_or(0, |it| it.output.len())
+        self.plain.output.len() + self.wrapped.as_ref().map_or(0, |wrapped| wrapped.output.len())
     }
 
     /// Whether the connection's keys must be replaced, by closing it.
@@ -102,7 +102,7 @@ impl Buffers {
             self.take_turns(length).await;
         }
         for Queues { input, output } in self.wrapped.iter_mut().chain([&mut self.plain]) {
-            for buffer in [input, output].into_iter().filter(|it| it.is_empty()) {
+            for buffer in [input, output].into_iter().filter(|buffer| buffer.is_empty()) {
                 // `capacity` does not count the consumed part of the allocation.
                 if buffer.try_reclaim(8 * READ_BYTES + 1) {
                     *buffer = BytesMut::new();
@@ -118,7 +118,8 @@ impl Buffers {
     pub(super) async fn decrypt_next(&mut self) -> Result<bool, Exception> {
         let Some(wrapped) = &mut self.wrapped else { return Ok(false) };
         let Some(message) = rpc::take_wrapped(&mut wrapped.input)? else { return Ok(false) };
-        let (mut layer, length) = (self.layer.take().expect("a login sets it"), message.len());
+        let mut layer = self.layer.take().expect("a login sets it");
+        let length = message.len();
         let decrypt = move || (layer.unwrap(&message), layer);
         let (text, layer) = if length <= 4 * PIECE_BYTES {
             decrypt()

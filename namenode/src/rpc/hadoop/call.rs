@@ -41,7 +41,8 @@ pub(super) async fn invoke(
     if let Some(result) = answer_here(gate, call) {
         return Some(result);
     }
-    let (request, retries) = (request_id(origin, call), call.id.retries.unwrap_or(0));
+    let request = request_id(origin, call);
+    let retries = call.id.retries.unwrap_or(0);
     let invoked = async {
         let serving = match gate.serving() {
             Some(serving) => serving,
@@ -133,9 +134,10 @@ fn forward<'a>(
     let method = ["setSafeMode", "saveNamespace"].into_iter().find(|name| *name == call.method)?;
     // The leader learns only the caller's name, and not how the caller has logged in.
     let is_query = method == "setSafeMode"
-        && SafeModeRequest::decode(call.body.clone()).is_ok_and(|it| it.action() == Action::Get);
+        && SafeModeRequest::decode(call.body.clone())
+            .is_ok_and(|request| request.action() == Action::Get);
     let has_token = origin.key.as_ref().is_some_and(PresentedKey::is_token);
-    if !is_query && (has_token || origin.caller.as_ref().is_some_and(|it| !it.superuser)) {
+    if !is_query && (has_token || origin.caller.as_ref().is_some_and(|caller| !caller.superuser)) {
         let what = "administer the cluster";
         let why = if has_token {
             token_cannot(what)

@@ -59,7 +59,8 @@ impl Invocation<'_> {
     }
 
     pub(super) async fn rename(&self, request: wire::RenameRequest) -> Reply<wire::BoolResponse> {
-        let (_, to) = (parse_path(&request.from)?, parse_path(&request.to)?);
+        parse_path(&request.from)?;
+        let to = parse_path(&request.to)?;
         let is_above_target =
             |file: &str| view::parse_path(file).is_ok_and(|file| to.starts_with(&file));
         let command =
@@ -78,7 +79,8 @@ impl Invocation<'_> {
     }
 
     pub(super) async fn rename_or_fail(&self, request: wire::RenameRequest) -> Reply<wire::Empty> {
-        let (from, to) = (parse_path(&request.from)?, parse_path(&request.to)?);
+        let from = parse_path(&request.from)?;
+        let to = parse_path(&request.to)?;
         if from == to {
             return Err(FsError::AlreadyExists {
                 path: self.existing(&request.from, &[]).await?.path,
@@ -149,12 +151,14 @@ impl Invocation<'_> {
         &self,
         request: wire::SetPermissionRequest,
     ) -> Reply<wire::Empty> {
-        let (path, permissions) = (request.path, Some(mode(request.permission)));
+        let path = request.path;
+        let permissions = Some(mode(request.permission));
         self.set_attributes(SetAttributesCommand { path, permissions, ..Default::default() }).await
     }
 
     pub(super) async fn set_owner(&self, request: wire::SetOwnerRequest) -> Reply<wire::Empty> {
-        let (owner, group) = (request.owner.unwrap_or_default(), request.group.unwrap_or_default());
+        let owner = request.owner.unwrap_or_default();
+        let group = request.group.unwrap_or_default();
         self.set_attributes(SetAttributesCommand {
             path: request.path,
             owner,

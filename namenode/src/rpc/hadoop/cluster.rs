@@ -83,7 +83,7 @@ impl Invocation<'_> {
             missing,
             pending_deletion: repair.drops_waiting,
             one_replica_left: Some(
-                repair.at_risk.iter().filter(|it| it.live == 1).map(|it| it.blocks).sum(),
+                repair.at_risk.iter().filter(|risk| risk.live == 1).map(|risk| risk.blocks).sum(),
             ),
             badly_distributed: Some(0),
             ..Default::default()
@@ -118,7 +118,8 @@ impl Invocation<'_> {
             };
             let wire::Datanode { capacity, used, remaining, pool_used, non_dfs_used, .. } =
                 datanode;
-            let (failed, storage) = (Some(false), Some(storage));
+            let failed = Some(false);
+            let storage = Some(storage);
             let report =
                 Report { id, failed, capacity, used, remaining, pool_used, storage, non_dfs_used };
             Node { datanode, storages: vec![report] }
@@ -164,7 +165,9 @@ impl Invocation<'_> {
         let request = wire::DatanodeReportRequest { selection: Selection::Live.into() };
         let mut report = self.datanode_report(request).await?;
         let cluster = self.context.cluster_state.cluster();
-        report.datanodes.retain(|it| convert::node_id(it).is_ok_and(|id| cluster.is_slow(id)));
+        report
+            .datanodes
+            .retain(|report| convert::node_id(report).is_ok_and(|id| cluster.is_slow(id)));
         Ok(report)
     }
 

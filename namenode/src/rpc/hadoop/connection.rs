@@ -152,7 +152,7 @@ impl Connection {
             let may_read = self.has_room() && !is_worn_out;
             let is_stalling = unsent > 0 || self.origin.is_none() || (may_read && unread > 0);
             let Queues { input, output } = self.buffers.for_socket().await;
-            let revoked = self.login.as_mut().map(|it| &mut it.revoked);
+            let revoked = self.login.as_mut().map(|login| &mut login.revoked);
             let is_idle = self.calls.is_empty() && unread + unsent == 0;
             let ticket_ends =
                 self.ticket_ends.as_mut().filter(|_| is_idle).map(|ends| async move {
@@ -195,7 +195,8 @@ impl Connection {
     /// Ends the connection if its buffers exceed the user's share. The client then retries its calls.
     fn charge_memory(&mut self) -> io::Result<()> {
         let bytes = self.buffers.unread() + self.request_bytes + self.buffers.unsent();
-        let (wanted, fairness) = (bytes - bytes % CHARGED_BYTES, &self.gate.fairness);
+        let wanted = bytes - bytes % CHARGED_BYTES;
+        let fairness = &self.gate.fairness;
         if wanted == 0 {
             self.memory = None;
         } else if !self
@@ -234,7 +235,7 @@ impl Connection {
 
     /// Audits a connection that has not logged in, and returns its refusal.
     fn missing_login(&mut self) -> Exception {
-        let (refusal, key) = match self.handshake.take().map(|it| *it) {
+        let (refusal, key) = match self.handshake.take().map(|handshake| *handshake) {
             Some(Handshake::Refused(refusal, key)) => (refusal, Some(key)),
             _ => (login::no_credentials(&self.gate), None),
         };
@@ -264,14 +265,16 @@ impl Connection {
 
     fn start(&mut self, call: Call) -> io::Result<()> {
         let stale = self.login.as_ref().filter(|_| self.gate.serving().is_none());
-        let stale = stale.map(|it| Arc::clone(&it.login));
+        let stale = stale.map(|login| Arc::clone(&login.login));
         let origin = self.authenticate().map_err(|refusal| {
             // Fail the call itself, because some clients do not show the message of a fatal connection error.
             rpc::put_exception(&call.id, refusal.clone(), &mut self.buffers.plain.output);
             io::Error::other(refusal)
         })?;
-        let (gate, active) = (Arc::clone(&self.gate), self.admitted.activity().begin_request());
-        let (holder, request_bytes) = (self.holder.clone(), call.body.len());
+        let gate = Arc::clone(&self.gate);
+        let active = self.admitted.activity().begin_request();
+        let holder = self.holder.clone();
+        let request_bytes = call.body.len();
         self.request_bytes += request_bytes;
         let mut running: BoxFuture<'static, Finished> = Box::pin(async move {
             let result = gate

@@ -165,7 +165,8 @@ impl HadoopContext {
         body: Bytes,
         is_from_java: bool,
     ) -> Result<Result<Bytes, Exception>, FsError> {
-        let (started, ticket) = (self.seams.clock.now(), self.driver.ticket());
+        let started = self.seams.clock.now();
+        let ticket = self.driver.ticket();
         let peer = origin.client.parse::<SocketAddr>().ok().map(|peer| peer.ip().to_canonical());
         let caller = origin.caller.clone().unwrap_or_else(|| self.callers.named(&origin.user));
         let caller = self.callers.complete(caller).await?;
@@ -210,7 +211,7 @@ impl HadoopContext {
             .responder
             .confirmed(method, ticket, reply)
             .await
-            .unwrap_or_else(|it| Err(it.into()));
+            .unwrap_or_else(|error| Err(error.into()));
         let cause = reply.as_ref().err().map(|refusal| &*refusal.cause);
         let outcome = cause.map_or(CallOutcome::Done, |cause| CallOutcome::of(cause.kind()));
         self.metrics.call(method, outcome, self.seams.clock.now().saturating_sub(started));
@@ -236,7 +237,7 @@ impl HadoopContext {
 
     /// Returns the exception for an unsupported method. Clients that receive it fall back to older methods.
     fn unknown_method(&self, name: &str) -> Exception {
-        let name = if name.len() <= 64 && name.bytes().all(|it| it.is_ascii_alphanumeric()) {
+        let name = if name.len() <= 64 && name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             name
         } else {
             "other"

@@ -21,7 +21,8 @@ const IDS: [(Scheme, u32); 4] =
 /// Returns HDFS's description of a scheme. Like HDFS, it has none for replication.
 fn described(scheme: Scheme) -> Option<wire::ErasurePolicy> {
     let (_, id) = IDS.into_iter().find(|(known, _)| *known == scheme)?;
-    let (data_units, parity_units) = (scheme.data_blocks() as u32, scheme.parity_blocks() as u32);
+    let data_units = scheme.data_blocks() as u32;
+    let parity_units = scheme.parity_blocks() as u32;
     Some(wire::ErasurePolicy {
         name: Some(format!("RS-{data_units}-{parity_units}-1024k")),
         schema: Some(Schema { codec: "rs".to_owned(), data_units, parity_units }),
@@ -60,7 +61,7 @@ impl Invocation<'_> {
         self.existing(&request.path, &[]).await?;
         let request = GetErasurePolicyRequest { path: parse_path(&request.path)?.to_string() };
         let found = self.context.erasure.get_erasure_policy(self.caller.clone(), request).await;
-        let policy = found.map_err(or_not_found)?.policy.and_then(|it| it.policy);
+        let policy = found.map_err(or_not_found)?.policy.and_then(|described| described.policy);
         let scheme = policy.and_then(|policy| Scheme::from_wire(policy.scheme));
         Ok(wire::ErasurePolicyResponse { policy: scheme.and_then(described) })
     }

@@ -65,8 +65,8 @@ pub(super) struct Position {
 
 impl Position {
     pub(super) fn datanode(&self, cluster: &Cluster, node: &NodeAddress) -> wire::Datanode {
-        let external =
-            Some(cluster.external_address(node.id)).filter(|it| self.is_outside && !it.is_empty());
+        let external = Some(cluster.external_address(node.id))
+            .filter(|address| self.is_outside && !address.is_empty());
         let described = convert::datanode(node.id, external.unwrap_or(&node.address), &node.rack);
         let Some(known) = cluster.node(node.id) else { return described };
         let (load, (now_ms, now)) = (&known.load, self.now);
@@ -159,7 +159,8 @@ impl Invocation<'_> {
         replication: u32,
         may_read: bool,
     ) -> Vec<wire::LocatedBlock> {
-        let (mut rng, cluster) = (rng(&self.context.seams), self.context.cluster_state.cluster());
+        let mut rng = rng(&self.context.seams);
+        let cluster = self.context.cluster_state.cluster();
         let located = |block: &Block| {
             let token = BlockToken {
                 block_id: block.id.0,

@@ -78,8 +78,8 @@ pub(super) fn quality(protection: Protection) -> Quality {
 /// a client that misses its method or its protection in the offer does not try another namenode.
 pub(super) fn offer(gate: &Gate) -> Result<Offer, Exception> {
     let record = gate.role.peek(security::get).flatten();
-    let is_ready = record.is_some_and(|it| {
-        it.kerberos.is_empty() || gate.role.security.kerberos.service().is_some()
+    let is_ready = record.is_some_and(|record| {
+        record.kerberos.is_empty() || gate.role.security.kerberos.service().is_some()
     });
     let may_lag = gate.serving().is_none();
     if !is_ready && may_lag {
@@ -156,10 +156,10 @@ impl Credential {
     fn check(&self, gate: &Gate, peer: &str) -> Result<(Caller, PresentedKey), Exception> {
         let (caller, key) = match self {
             Self::Token(key, kind) => {
-                let known = KnownKey::find(gate, key).map_err(|it| kind.refused(it))?;
+                let known = KnownKey::find(gate, key).map_err(|refusal| kind.refused(refusal))?;
                 let known = known.ok_or_else(|| kind.unknown())?;
                 let key = known.presented();
-                (known.admit(gate).map_err(|it| kind.refused(it))?.caller, key)
+                (known.admit(gate).map_err(|refusal| kind.refused(refusal))?.caller, key)
             }
             Self::Ticket { identity, do_as } => {
                 let principal = identity.client.as_str();
@@ -170,11 +170,12 @@ impl Credential {
                 }
                 let admitted = kerberos::admit_ticket(gate, principal, do_as.as_deref(), peer);
                 let (caller, mut key) = admitted.map_err(ticket_refused)?;
-                key.derivation = key.derivation.map(|it| Derivation { expires_ms, ..it });
+                key.derivation =
+                    key.derivation.map(|derivation| Derivation { expires_ms, ..derivation });
                 (caller, key)
             }
         };
-        if key.derivation.is_none_or(|it| !it.allows_hadoop_tokens) {
+        if key.derivation.is_none_or(|derivation| !derivation.allows_hadoop_tokens) {
             return Err(Exception::new(class::ACCESS_CONTROL, NOT_ALLOWED));
         }
         Ok((caller, key))
@@ -239,7 +240,8 @@ impl Login {
     /// credentials by now, and only the leader may refuse it.
     pub(super) fn origin(&self, gate: &Gate) -> Result<Origin, Exception> {
         let checked = self.credential.check(gate, &self.peer);
-        let (caller, key) = checked.map_err(|it| Exception::new(class::RETRIABLE, it.message))?;
+        let (caller, key) =
+            checked.map_err(|refusal| Exception::new(class::RETRIABLE, refusal.message))?;
         if caller.user != self.caller.user {
             return Err(Exception::new(class::RETRIABLE, "the principal now maps to another user"));
         }
@@ -306,7 +308,8 @@ impl Attempt {
         gate: &Gate,
         peer: &Arc<str>,
     ) -> Result<(Login, Session), Exception> {
-        let derived = KnownKey::derive(gate, &self.claim).map_err(|it| self.kind.refused(it))?;
+        let derived =
+            KnownKey::derive(gate, &self.claim).map_err(|refusal| self.kind.refused(refusal))?;
         let (key, _) = derived.ok_or_else(|| self.kind.unknown())?;
         let session =
             self.response.verify(&self.nonce, &delegation::password(&key, &self.identifier));

@@ -77,7 +77,8 @@ impl Invocation<'_> {
         request: wire::AddBlockRequest,
     ) -> Reply<wire::BlockResponse> {
         let inode = self.inode_of(request.file_id(), &request.path).await?;
-        let (excluded, position) = (node_ids(&request.excluded)?, self.position());
+        let excluded = node_ids(&request.excluded)?;
+        let position = self.position();
         check_placement_fields("", &excluded)?;
         let write = self.own_write(inode, self.lease_holder(&request.client)).await?;
         let wish = BlockToPlace {
@@ -136,7 +137,8 @@ impl Invocation<'_> {
         &self,
         request: wire::AdditionalDatanodeRequest,
     ) -> Reply<wire::BlockResponse> {
-        let (survivors, excluded) = (node_ids(&request.survivors)?, node_ids(&request.excluded)?);
+        let survivors = node_ids(&request.survivors)?;
+        let excluded = node_ids(&request.excluded)?;
         check_placement_fields("", &excluded)?;
         let wanted = request.count.saturating_add(survivors.len() as u32);
         if wanted > REPLICATION_MAX {

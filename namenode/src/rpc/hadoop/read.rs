@@ -179,7 +179,7 @@ impl Invocation<'_> {
         let read = self.context.flushes.read_current(IfUnknown::Fail, |tables, open| {
             self.check(tables, Operation::Read, &path)?;
             file_blocks(tables, &path, request.offset, request.length)
-                .inspect(|it| open.note(&it.status))
+                .inspect(|located| open.note(&located.status))
         });
         let file = read.await.map_err(or_not_found)?;
         self.context.cluster_state.reads.note(&file.status, self.context.seams.clock.wall_ms());
@@ -241,7 +241,7 @@ impl Invocation<'_> {
             // A listing does not check that the files may be read, and a token would reveal a block's hash or its data.
             let may_read = !self.caller.authenticated;
             for (entry, blocks) in entries.iter_mut().zip(page.blocks) {
-                entry.locations = blocks.map(|it| self.locations(&position, &it, may_read));
+                entry.locations = blocks.map(|blocks| self.locations(&position, &blocks, may_read));
             }
         }
         self.escape_names(&path, &mut entries).await?;
@@ -383,7 +383,8 @@ impl Invocation<'_> {
         }
         for located in &request.blocks {
             for node_id in node_ids(&located.locations)? {
-                let (block_id, generation) = (located.block.id, located.block.generation);
+                let block_id = located.block.id;
+                let generation = located.block.generation;
                 let what = "a Hadoop client found a checksum mismatch".to_owned();
                 let report = ReportBadReplicaRequest { block_id, generation, node_id, what };
                 self.context.files.report_bad_replica(self.caller.clone(), report).await?;

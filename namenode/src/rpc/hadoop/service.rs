@@ -91,7 +91,8 @@ service!(
             &self,
             request: Request<wire::ReportBlockRequest>,
         ) -> Result<Response<wire::ReportBlockResponse>, Status> {
-            let (sender, request) = (self.pipelines.checked_sender(&request), request.into_inner());
+            let sender = self.pipelines.checked_sender(&request);
+            let request = request.into_inner();
             let method = if request.finalized { Method::CommitBlocks } else { Method::Flush };
             self.responder.answer(method, self.pipelines.report_block(sender, request)).await
         }
@@ -192,10 +193,11 @@ impl Pipelines {
         token: &BlockToken,
         block: Option<&wire::BlockCommit>,
     ) -> Result<bool, FsError> {
-        let (inode, id) = (InodeId(token.inode_id), BlockId(token.block_id));
+        let inode = InodeId(token.inode_id);
+        let id = BlockId(token.block_id);
         let progress =
             self.driver.read(|tables| Ok(view::block_progress(tables, inode, id)?)).await?;
-        let progress = progress.filter(|it| it.generation == token.generation);
+        let progress = progress.filter(|progress| progress.generation == token.generation);
         let progress = progress.ok_or(FsError::LeaseLost { inode: inode.0 })?;
         match (progress.targets, block) {
             (_, Some(block))
@@ -220,7 +222,8 @@ impl Pipelines {
         request: wire::ResumeBlockRequest,
     ) -> Result<wire::ResumeBlockResponse, FsError> {
         let (token, holder) = writer_of(request.token)?;
-        let (inode, block) = (InodeId(token.inode_id), BlockId(token.block_id));
+        let inode = InodeId(token.inode_id);
+        let block = BlockId(token.block_id);
         let read = |tables: &dyn crate::engine::tables::Tables| {
             Ok((view::block_state(tables, block)?, view::seen_block(tables, block)?))
         };
@@ -228,7 +231,8 @@ impl Pipelines {
             && state.is_committed
             && (state.inode, state.generation.0) == (inode, token.generation)
         {
-            let (length, visible) = (seen.length, seen.length);
+            let length = seen.length;
+            let visible = seen.length;
             return Ok(wire::ResumeBlockResponse {
                 length,
                 visible,
@@ -354,8 +358,8 @@ impl Pipelines {
         } else {
             self.record_report(&token, holder, Report { block, stage }, request.defer).await?;
         }
-        let is_own = |it: view::DeferredBlock| {
-            (it.id.0, it.generation.0) == (token.block_id, token.generation)
+        let is_own = |deferred: view::DeferredBlock| {
+            (deferred.id.0, deferred.generation.0) == (token.block_id, token.generation)
         };
         let deferred = request.defer
             && self.flushes.deferred_block(InodeId(token.inode_id)).await?.is_some_and(is_own);
@@ -374,7 +378,8 @@ impl Pipelines {
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =
             if stage == Stage::Finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
-        let (inode_id, synced) = (token.inode_id, stage == Stage::Synced);
+        let inode_id = token.inode_id;
+        let synced = stage == Stage::Synced;
         let command = wire::FlushCommand {
             inode_id,
             length,

@@ -61,7 +61,8 @@ impl SlowCalls {
         if let Some(earlier) = earlier {
             return earlier.join().await;
         }
-        let (started, mut call) = (Instant::now(), pin!(call));
+        let started = Instant::now();
+        let mut call = pin!(call);
         let mut finished = match timeout(SLOW_AFTER, &mut call).await {
             Ok(result) if started.elapsed() < SLOW_AFTER => return result,
             early => early.ok(),
@@ -186,7 +187,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_call_that_failed_temporarily_or_was_dropped_runs_again() {
-        let (calls, request) = (SlowCalls::default(), request());
+        let calls = SlowCalls::default();
+        let request = request();
         let busy = Err(FsError::Unavailable { why: "busy".to_owned() });
         for limit in [LONG / 2, LONG * 2] {
             _ = timeout(limit, calls.run("ann", &request, false, after(LONG, busy.clone()), || ()))

@@ -60,18 +60,18 @@ impl Invocation<'_> {
                 return Err(FsError::NotAllowed { path, why }.into());
             }
         }
-        let entry = |it: Difference| {
-            let (label, target) = match it.kind {
+        let entry = |difference: Difference| {
+            let (label, target) = match difference.kind {
                 Kind::Modified { .. } => ("M", None),
                 Kind::Renamed(target) => ("R", Some(target.into())),
                 Kind::Deleted => ("-", None),
                 Kind::Created => ("+", None),
             };
-            Entry { path: it.path.into(), label: label.to_owned(), target }
+            Entry { path: difference.path.into(), label: label.to_owned(), target }
         };
         let mut entries: Vec<Entry> = found.into_iter().map(entry).collect();
         // List deletions before creations, because a created entry may reuse a deleted entry's path.
-        entries.sort_by_cached_key(|it| ("MR-+".find(it.label.as_str()), it.path.clone()));
+        entries.sort_by_cached_key(|entry| ("MR-+".find(entry.label.as_str()), entry.path.clone()));
         Ok(wire::SnapshotDiffResponse { report: Report { root: path, from, to, entries } })
     }
 

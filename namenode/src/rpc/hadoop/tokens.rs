@@ -82,7 +82,8 @@ impl Invocation<'_> {
         if self.login.is_none() {
             return convert::token(token);
         }
-        let (context, user) = (self.context, &self.caller.user);
+        let context = self.context;
+        let user = &self.caller.user;
         let listed = |operation| AccessClaims {
             nodes: nodes
                 .map(|node| TokenNode { node_id: node.0, address: String::new() })

@@ -90,7 +90,8 @@ impl Invocation<'_> {
     }
 
     pub(super) async fn append(&self, request: wire::AppendRequest) -> Reply<wire::AppendResponse> {
-        let (path, position) = (parse_path(&request.path)?, self.position());
+        let path = parse_path(&request.path)?;
+        let position = self.position();
         check_writable(&request.path)?;
         check_text("client name", &request.client)?;
         let equivalent = doldam::AppendRequest {
@@ -168,7 +169,8 @@ impl Invocation<'_> {
         path: &FsPath,
         change: impl Fn(bool) -> HadoopChange,
     ) -> Reply<outcome::Kind> {
-        let (context, holder) = (self.context, self.lease_holder(client_name));
+        let context = self.context;
+        let holder = self.lease_holder(client_name);
         let propose = |take_over| self.propose_once(Some(holder), change(take_over));
         // Start the lease timer before the change. Otherwise a cancelled call could leave a lease that never expires.
         context.cluster_state.leases().renew(holder, context.cluster_state.now());

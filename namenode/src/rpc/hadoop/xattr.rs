@@ -120,7 +120,8 @@ impl Invocation<'_> {
         for wanted in &request.xattrs {
             let name = self.name_of(&request.path, Some(wanted))?;
             let Some(found) = all.iter().find(|xattr| xattr.name == name).map(to_wire) else {
-                let (path, why) = (request.path, "does not exist".to_owned());
+                let path = request.path;
+                let why = "does not exist".to_owned();
                 let message = "At least one of the attributes provided was not found.";
                 return Err(Refusal::saying(
                     class::XATTR_NOT_FOUND,

@@ -76,7 +76,10 @@ impl Logins {
             // tokens. Any later deletion includes the new token.
             let current =
                 KnownKey::with_id(&self.gate, owner, &key.hash.as_bytes()[..KEY_ID_BYTES]);
-            if current.map_err(|_| no_state())?.is_none_or(|it| it.presented().hash != key.hash) {
+            if current
+                .map_err(|_| no_state())?
+                .is_none_or(|known| known.presented().hash != key.hash)
+            {
                 return Err(refuse(LOGIN_ENDED));
             }
         }
@@ -89,7 +92,7 @@ impl Logins {
         let id = Claim::of(token).key_id;
         let stored = self.driver.read(|tables| Ok(tokens::get(tables, &token.user, &id)?)).await?;
         stored
-            .filter(|it| !it.is_sign_in && token_key(&signer, it) == *token)
+            .filter(|record| !record.is_sign_in && token_key(&signer, record) == *token)
             .ok_or_else(|| invalid("token", UNKNOWN_TOKEN))
     }
 

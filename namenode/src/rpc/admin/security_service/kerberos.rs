@@ -104,9 +104,10 @@ impl Logins {
         }
         if let Some(audit) = &self.audit
             && (failure.is_some()
-                || (!request.token.is_empty() && result.as_ref().is_ok_and(|it| it.allowed)))
+                || (!request.token.is_empty()
+                    && result.as_ref().is_ok_and(|response| response.allowed)))
         {
-            let do_as = Some(request.do_as).filter(|it| !it.is_empty());
+            let do_as = Some(request.do_as).filter(|name| !name.is_empty());
             audit.end(
                 audit.begin(Method::KerberosSignIn, &metadata, &extensions, &[&do_as]),
                 failure,
@@ -133,11 +134,11 @@ impl Logins {
             (false, false) => return Err(invalid("key", "cannot be combined with a token").into()),
         };
         audited.insert(PresentedKey::refused_principal(&proven.principal));
-        let do_as = Some(request.do_as.as_str()).filter(|it| !it.is_empty());
+        let do_as = Some(request.do_as.as_str()).filter(|name| !name.is_empty());
         let (caller, key) =
             admit_ticket(&self.gate, &proven.principal, do_as, &request.client_address)?;
         self.callers.check_proxy(Some(&key)).await?;
-        let real_user = key.kerberos.as_ref().and_then(|it| it.real_user.clone());
+        let real_user = key.kerberos.as_ref().and_then(|login| login.real_user.clone());
         let token = if let Some(earlier) = proven.earlier.filter(|_| real_user.is_none()) {
             earlier
         } else {
@@ -150,7 +151,7 @@ impl Logins {
                 max_ms: proven.expires_ms,
                 is_sign_in: true,
                 is_session: request.is_session,
-                host: host.map(|it| it.to_string()).unwrap_or_default(),
+                host: host.map(|address| address.to_string()).unwrap_or_default(),
                 ..TokenRecord::default()
             };
             self.store_sign_in(wanted, proven.authenticator).await?
@@ -225,7 +226,7 @@ impl Logins {
         // A key for one of a proxy user's clients must not lead back to that proxy user.
         let earlier = known
             .sign_in()
-            .filter(|it| it.real_user.is_empty() && !it.is_session)
+            .filter(|record| record.real_user.is_empty() && !record.is_session)
             .ok_or_else(unknown)?
             .clone();
         let expires_ms = known.admit(&self.gate)?.key_expires_ms;
@@ -278,12 +279,12 @@ impl SecurityAdmin {
         let kerberos = &role.security.kerberos;
         kerberos.note_report(&role.own_address(), kerberos.report());
         let mut status = wire::KerberosStatusResponse {
-            settings: policy.as_ref().map(|it| it.settings.clone()),
+            settings: policy.as_ref().map(|policy| policy.settings.clone()),
             members: role
                 .view()
                 .members
                 .into_iter()
-                .map(|it| kerberos.member(it.address))
+                .map(|member| kerberos.member(member.address))
                 .collect(),
             wall_ms: self.seams.clock.wall_ms(),
             ..Default::default()
@@ -292,7 +293,7 @@ impl SecurityAdmin {
             status.proxies = security::proxies(tables)?;
             status.tokens = tokens::count(tables, tokens::ALL)?;
             if !principal.is_empty() {
-                match policy.map(|it| it.admit(tables, principal, None, None)) {
+                match policy.map(|policy| policy.admit(tables, principal, None, None)) {
                     Some(Ok(admitted)) => status.mapped_user = admitted.user.name,
                     Some(Err(Denial::Store(error))) => return Err(error.into()),
                     Some(Err(denial)) => status.mapping_refusal = denial.to_string(),

@@ -67,7 +67,8 @@ pub(super) fn describe(change: &Change) -> Vec<String> {
             ]
         }
         Change::SetProxy(it) => {
-            let [hosts, groups, users] = [&it.hosts, &it.groups, &it.users].map(|it| it.join(","));
+            let [hosts, groups, users] =
+                [&it.hosts, &it.groups, &it.users].map(|names| names.join(","));
             vec![
                 "set proxy".to_owned(),
                 it.user.clone(),
@@ -215,7 +216,7 @@ impl SecurityAdmin {
                 if authority::roots(&secrets).len() < 2 {
                     return Err(refuse("CA", "only one is trusted; rotate it first"));
                 }
-                let newest = secrets.authorities.last().map(|it| it.id);
+                let newest = secrets.authorities.last().map(|authority| authority.id);
                 let why = "have no certificate of the new CA yet; check that they are running";
                 self.await_servers(true, why, |report| Some(report.authority) == newest).await?;
                 Command::ReplaceSecrets(Authority::retire_ca(&secrets))
@@ -262,12 +263,15 @@ impl SecurityAdmin {
 
     /// Returns the key id of the server whose address, datanode id, datanode name or short key id is `name`.
     async fn find_server(&self, name: &str) -> Result<Bytes, FsError> {
-        let is_named = |it: &ServerRecord| {
+        let is_named = |server: &ServerRecord| {
             let cluster = self.cluster_state.cluster();
-            let is_node = it.role() == ServerRole::Datanode
-                && (it.node_id.to_string() == name
-                    || cluster.node(NodeId(it.node_id)).is_some_and(|node| has_name(node, name)));
-            !it.revoked && (is_node || it.address == name || short_id(&it.key_id) == name)
+            let is_node = server.role() == ServerRole::Datanode
+                && (server.node_id.to_string() == name
+                    || cluster
+                        .node(NodeId(server.node_id))
+                        .is_some_and(|node| has_name(node, name)));
+            !server.revoked
+                && (is_node || server.address == name || short_id(&server.key_id) == name)
         };
         let found: Vec<ServerRecord> =
             self.enrolled_servers().await?.into_iter().filter(is_named).collect();

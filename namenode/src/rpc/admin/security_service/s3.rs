@@ -133,7 +133,7 @@ impl Logins {
         }
         let token = &request.session_token;
         let scope = request.string_to_sign.split(|byte| *byte == b'\n').nth(2);
-        let is_for_sts = scope.is_some_and(|it| it.ends_with(b"/sts/aws4_request"));
+        let is_for_sts = scope.is_some_and(|scope| scope.ends_with(b"/sts/aws4_request"));
         // Otherwise a gateway could obtain a permanent secret, and temporary credentials a wider scope.
         if let Some(role) = &request.assume_role
             && !(is_for_sts
@@ -153,7 +153,8 @@ impl Logins {
         let Some(key) = key else {
             return unknown();
         };
-        let (hash, now_ms) = (key.presented().hash, self.seams.clock.wall_ms());
+        let hash = key.presented().hash;
+        let now_ms = self.seams.clock.wall_ms();
         audited.insert(key.presented());
         let secret = if token.is_empty() {
             id.secret(&signer, hash.as_bytes())

@@ -58,7 +58,8 @@ impl<F: Fn()> Drop for OnDrop<F> {
 impl DeferredFlushes {
     /// Returns the result of a round that started after this call.
     pub(super) async fn measure(&self, block: &DeferredBlock) -> Verdict {
-        let (rounds, key) = (&self.rounds, (block.id, block.generation));
+        let rounds = &self.rounds;
+        let key = (block.id, block.generation);
         let first_valid = rounds.next_number.load(Ordering::SeqCst);
         let last = {
             let mut blocks = rounds.blocks.lock();

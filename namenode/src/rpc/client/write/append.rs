@@ -128,7 +128,8 @@ impl Writes {
         opened: AppendOutcome,
         block_bytes: u64,
     ) -> Result<wire::AppendResponse, FsError> {
-        let (length, again) = (opened.length, opened.again);
+        let length = opened.length;
+        let again = opened.again;
         if opened.block_id == 0 {
             return Ok(wire::AppendResponse { status: opened.status, length, tail: None, again });
         }
@@ -139,7 +140,8 @@ impl Writes {
         let block =
             self.allocated(user, id, opened.generation, before.index, &opened.targets, block_bytes);
         let mut before = {
-            let (mut rng, cluster) = (rng(&self.seams), self.cluster_state.cluster());
+            let mut rng = rng(&self.seams);
+            let cluster = self.cluster_state.cluster();
             let rack = cluster.rack_of_host(&request.client_host);
             let replicas = best_first(&cluster, &before, &request.client_host, rack, &mut rng);
             located(&cluster, &before, replicas)

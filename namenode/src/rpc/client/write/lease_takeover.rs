@@ -64,7 +64,8 @@ impl LeaseTakeover {
             let tried = propose(take_over).await;
             let Err(FsError::LeaseHeld { path: held, holder, .. }) = tried else { return tried };
             let refuse = |ends_in_secs| {
-                let (path, holder) = (held.clone(), holder.clone());
+                let path = held.clone();
+                let holder = holder.clone();
                 Err(FsError::LeaseHeld { path, holder, ends_in_secs })
             };
             let writer = self.driver.read(|tables| view::writer_of_path(tables, path)).await?;

@@ -25,21 +25,24 @@ impl Writes {
             let why = format!("{} exceed the limit of {REPLICATION_MAX}", request.survivors.len());
             return Err(FsError::InvalidArgument { field: "survivors".to_owned(), why });
         }
-        let (inode, block) = (InodeId(request.inode_id), BlockId(request.block_id));
+        let inode = InodeId(request.inode_id);
+        let block = BlockId(request.block_id);
         let read = self.driver.read(|tables| {
             let write = view::unfinished_write(tables, inode)?;
             Ok((write, view::writing_block(tables, inode, block)?))
         });
         let (write, writing) = read.await?;
-        let write =
-            write.filter(|it| it.client == client).ok_or(FsError::LeaseLost { inode: inode.0 })?;
+        let write = write
+            .filter(|write| write.client == client)
+            .ok_or(FsError::LeaseLost { inode: inode.0 })?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let command = self.recover_block_command(&request, &write, writing.as_ref()).await?;
         let outcome = self.driver.propose(Some(asked), Change::RecoverBlock(command)).await?;
         let Some(outcome::Kind::RecoverBlock(recovered)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        let (index, targets) = (recovered.index, &recovered.targets);
+        let index = recovered.index;
+        let targets = &recovered.targets;
         let bytes = write.block_bytes;
         let block =
             self.allocated(user.as_deref(), block, recovered.generation, index, targets, bytes);
@@ -61,7 +64,8 @@ impl Writes {
     ) -> Result<wire::RecoverBlockCommand, FsError> {
         let excluded = &request.excluded_nodes;
         let survivors: Vec<NodeId> = request.survivors.iter().copied().map(NodeId).collect();
-        let (floor, known) = writing.map_or((0, &[][..]), |it| (it.floor, it.holders.as_slice()));
+        let (floor, known) =
+            writing.map_or((0, &[][..]), |block| (block.floor, block.holders.as_slice()));
         let wish = BlockToPlace {
             writer: write.writer(),
             replicas: write.replication as usize,

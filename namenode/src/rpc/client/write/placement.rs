@@ -223,7 +223,8 @@ impl Placer {
         if usable.iter().any(|node| cluster.mode(*node).is_in_service()) {
             usable.retain(|node| cluster.mode(*node).is_in_service());
         }
-        let (mut racks, mut hosts) = (BTreeSet::new(), BTreeSet::new());
+        let mut racks = BTreeSet::new();
+        let mut hosts = BTreeSet::new();
         usable.sort_by_cached_key(|node| {
             (!racks.insert(cluster.rack(*node)), !hosts.insert(cluster.location(*node)))
         });

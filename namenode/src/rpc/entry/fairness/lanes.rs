@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn only_a_heavy_user_waits_and_only_while_another_is_active() {
-        let (mut lanes, start) = (Lanes::default(), Uptime::ZERO);
+        let mut lanes = Lanes::default();
+        let start = Uptime::ZERO;
         let [job, ann] = ["job", "ann"].map(|name| Holder::User(name.into()));
         assert!(!waits(&mut lanes, start, &job, 1000));
         assert!(!waits(&mut lanes, start, &ann, 100));

@@ -103,7 +103,7 @@ pub(in crate::rpc) fn admit_ticket(
         real_user,
         proxy_groups,
         proof: Proof::Ticket,
-        signer: signer.map_err(|_| Refusal::NoState)?.map(|it| it.hash()),
+        signer: signer.map_err(|_| Refusal::NoState)?.map(|signer| signer.hash()),
     };
     let key = PresentedKey {
         user: user.name.clone(),
@@ -115,7 +115,7 @@ pub(in crate::rpc) fn admit_ticket(
 
 /// Repeats the checks of the login that created `token`. Returns `None` if this namenode cannot read its metadata.
 pub(super) fn admit_token(gate: &Gate, token: &TokenRecord) -> Option<Result<Admitted, Denial>> {
-    let real_user = Some(token.real_user.as_str()).filter(|it| !it.is_empty());
+    let real_user = Some(token.real_user.as_str()).filter(|name| !name.is_empty());
     with_policy(gate, |tables, _, policy| {
         let do_as = real_user.map(|_| token.owner.as_str());
         let peer = token.is_sign_in.then_some(token.host.as_str());

@@ -44,11 +44,11 @@ impl KnownKey {
     pub(in crate::rpc) fn find(gate: &Gate, key: &AccessKey) -> Result<Option<Self>, Refusal> {
         let user = read_user(gate, &key.user)?;
         let hash = key.secret.hash();
-        if let Some(stored) = user.keys.iter().find(|it| hash == it.hash[..]).cloned() {
+        if let Some(stored) = user.keys.iter().find(|stored| hash == stored.hash[..]).cloned() {
             return Ok(Some(Self::new(user, stored)));
         }
         let session = user.keys.iter().find_map(|stored| {
-            let session = stored.sessions.iter().find(|it| hash == it.hash[..])?;
+            let session = stored.sessions.iter().find(|session| hash == session.hash[..])?;
             Some((stored.clone(), session.expires_ms))
         });
         if let Some((stored, expires_ms)) = session {
@@ -85,7 +85,7 @@ impl KnownKey {
     }
 
     fn of_user(gate: &Gate, user: UserRecord, id: &[u8]) -> Result<Option<Self>, Refusal> {
-        match user.keys.iter().find(|it| it.hash.starts_with(id)).cloned() {
+        match user.keys.iter().find(|stored| stored.hash.starts_with(id)).cloned() {
             Some(stored) => Ok(Some(Self::new(user, stored))),
             None => Self::of_token(gate, &user.name, id),
         }
@@ -99,7 +99,7 @@ impl KnownKey {
         let admitted = admitted.unwrap_or_default();
         let login = KerberosUser {
             principal: record.principal.clone(),
-            real_user: Some(record.real_user.clone()).filter(|it| !it.is_empty()),
+            real_user: Some(record.real_user.clone()).filter(|name| !name.is_empty()),
             proxy_groups: admitted.proxy_groups,
             proof: Proof::Token,
             signer: None,
@@ -146,7 +146,10 @@ impl KnownKey {
 
     /// Returns the sign-in, if the caller presented the login key of one.
     pub(in crate::rpc) fn sign_in(&self) -> Option<&TokenRecord> {
-        self.token.as_ref().filter(|it| it.login.proof != Proof::Token).map(|it| &it.record)
+        self.token
+            .as_ref()
+            .filter(|token| token.login.proof != Proof::Token)
+            .map(|token| &token.record)
     }
 
     pub(in crate::rpc) fn presented(&self) -> PresentedKey {
@@ -156,13 +159,14 @@ impl KnownKey {
             hash,
             derivation: self.derivation,
             is_session: self.session_expires_ms.is_some() || self.sign_in().is_some(),
-            kerberos: self.token.as_ref().map(|it| Arc::new(it.login.clone())),
+            kerberos: self.token.as_ref().map(|token| Arc::new(token.login.clone())),
         }
     }
 
     /// Returns the key's user, unless the key has expired or the user may not log in.
     pub(in crate::rpc) fn admit(self, gate: &Gate) -> Result<User, Refusal> {
-        let (now_ms, name) = (gate.role.security.seams.clock.wall_ms(), &self.user.name);
+        let now_ms = gate.role.security.seams.clock.wall_ms();
+        let name = &self.user.name;
         if (1..=now_ms).contains(&self.stored.expires_ms) {
             let kind = match &self.token {
                 Some(token) if token.record.is_sign_in => "Kerberos login",
@@ -171,16 +175,17 @@ impl KnownKey {
             };
             return Err(by_state(&format!("the {kind} of {name} has expired")));
         }
-        if self.derivation.is_some_and(|it| it.expires_ms <= now_ms) {
+        if self.derivation.is_some_and(|derivation| derivation.expires_ms <= now_ms) {
             return Err(by_state(&format!("the token of {name} has expired")));
         }
-        if self.session_expires_ms.is_some_and(|it| it <= now_ms) {
+        if self.session_expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
             return Err(by_state(&format!("the session of {name} has expired")));
         }
         if let Some(why) = self.token.and_then(|token| token.refusal) {
             return Err(by_state(&why));
         }
-        let key_expires_ms = self.derivation.map_or(self.stored.expires_ms, |it| it.expires_ms);
+        let key_expires_ms =
+            self.derivation.map_or(self.stored.expires_ms, |derivation| derivation.expires_ms);
         Ok(User { key_expires_ms, has_token: self.derivation.is_some(), ..admit_user(self.user)? })
     }
 }
@@ -258,7 +263,7 @@ pub(super) fn anonymous(gate: &Gate, key: &AccessKey) -> Result<Option<User>, Re
         authority::credential_key(&gate.role.security.keyring, &record.secrets.unwrap_or_default());
     let is_genuine = signer
         .map_err(|_| Refusal::NoState)?
-        .is_some_and(|it| anonymous_key(&it, key_expires_ms) == *key);
+        .is_some_and(|signer| anonymous_key(&signer, key_expires_ms) == *key);
     let caller = Caller { user: ANONYMOUS.to_owned(), authenticated: true, ..Caller::default() };
     Ok(is_genuine.then_some(User { caller, key_expires_ms, has_token: true }))
 }

@@ -39,7 +39,7 @@ pub(super) enum Handshake {
 impl Connection {
     /// Handles an event that precedes the calls.
     pub(super) async fn shake_hands(&mut self, event: Event) -> io::Result<()> {
-        match (event, self.handshake.take().map(|it| *it)) {
+        match (event, self.handshake.take().map(|handshake| *handshake)) {
             (Event::Negotiate, _) => self.negotiate().await,
             (Event::Login(response), Some(Handshake::Offered(offer))) => {
                 self.accept_token(&response, &offer).await
@@ -80,7 +80,8 @@ impl Connection {
         let gate = &*self.gate;
         let offer = in_time(self.login_deadline, login::decide(gate, || login::offer(gate))).await;
         // Only after this exception do all clients try another namenode.
-        let offer = offer.map_err(|it| self.fail(Exception::new(class::STANDBY, it.message)))?;
+        let offer =
+            offer.map_err(|refusal| self.fail(Exception::new(class::STANDBY, refusal.message)))?;
         if offer.kerberos.is_some() {
             // The client asks its KDC for a ticket only now.
             self.login_deadline += STRANGER_TIMEOUT;
@@ -91,10 +92,12 @@ impl Connection {
     }
 
     async fn accept_token(&mut self, response: &[u8], offer: &Offer) -> io::Result<()> {
-        let attempt = Attempt::parse(response, offer).map_err(|it| self.refuse(it, None))?;
+        let attempt =
+            Attempt::parse(response, offer).map_err(|refusal| self.refuse(refusal, None))?;
         let decided = login::decide(&self.gate, || attempt.check(&self.gate, &self.peer));
         let decided = in_time(self.login_deadline, decided).await;
-        let (login, session) = decided.map_err(|it| self.refuse(it, Some(attempt.presented())))?;
+        let (login, session) =
+            decided.map_err(|refusal| self.refuse(refusal, Some(attempt.presented())))?;
         self.log_in(login)?;
         let layer =
             session.has_layer().then(|| Layer::Token(Box::new(session.layer(Side::Server))));
@@ -186,7 +189,7 @@ impl Connection {
         let user = principal.unwrap_or(NOBODY).split(['/', '@']).next().unwrap_or_default();
         check_account(user)
             .map_err(|bad| self.fail(Exception::new(class::ACCESS_CONTROL, bad.to_string())))?;
-        match self.login.as_ref().map(|it| &it.login.caller.user) {
+        match self.login.as_ref().map(|login| &login.login.caller.user) {
             Some(own) if principal.is_some_and(|named| named != own) => {
                 let why = format!("{own} cannot act as {user}; use a token of that user");
                 return Err(self.fail(Exception::new(class::ACCESS_CONTROL, why)));
@@ -194,7 +197,8 @@ impl Connection {
             Some(_) => {}
             None => (self.holder, self.memory) = (Holder::User(user.into()), None),
         }
-        let (user, client) = (user.to_owned(), self.peer.to_string());
+        let user = user.to_owned();
+        let client = self.peer.to_string();
         self.origin = Some(Arc::new(Origin { user, client, ..Origin::default() }));
         Ok(())
     }
