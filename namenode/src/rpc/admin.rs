@@ -2,6 +2,8 @@
 
 pub(super) mod admin_service;
 pub(super) mod backup_service;
+mod controls;
+mod datanode_reports;
 pub(super) mod disks;
 pub(super) mod explain;
 mod file_survey;

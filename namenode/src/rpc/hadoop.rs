@@ -5,6 +5,7 @@
 
 mod acl;
 mod administration;
+mod block_reports;
 mod buffers;
 mod call;
 mod change;
@@ -46,9 +47,10 @@ use parking_lot::RwLock;
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::block_reports::Pipelines;
 pub(crate) use self::connection::HadoopRpc;
 pub(super) use self::locations::DatanodeHosts;
-pub(super) use self::service::{HadoopApi, Pipelines};
+pub(super) use self::service::HadoopApi;
 use self::slow_calls::SlowCalls;
 use super::entry::guard::token_cannot;
 use crate::audit::AuditLog;

@@ -9,10 +9,10 @@ use doldam_runtime::Seams;
 use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
+use super::controls::Controls;
 use super::fsck;
 use super::fsck::Fsck;
 use super::node_mode::NodeAdmin;
-use super::repair::Controls;
 use super::report::Reports;
 use super::retirement::KeyRemoval;
 use crate::audit::streamed::StreamedCall;

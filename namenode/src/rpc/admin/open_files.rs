@@ -1,22 +1,18 @@
-//! Administration of open files: the space that they reserve, their replicas, the datanodes that wait for them, and
-//! their leases.
+//! Reports on open files: the space that they reserve, their replicas, and the datanodes that wait for them.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
-use doldam_proto::path::FsPath;
-use doldam_proto::wire::{self, command::Change};
+use doldam_proto::wire;
 use doldam_runtime::limit::Limit;
 
-use super::repair::Controls;
 use super::report::Reports;
 use crate::control::recovery::may_have_abandoned_blocks;
 use crate::engine::lease_recovery::StuckFile;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::snapshot::deleted_open_files::abandoned_block;
-use crate::engine::namespace::view::{self, LeaseCursor, WriteView};
+use crate::engine::namespace::view::{self, LeaseCursor};
 use crate::engine::records::block_owners;
 use crate::engine::tables::Tables;
-use crate::rpc::hadoop::common;
 
 /// The maximum number of users, and of paths, that a report names.
 const LISTED_MAX: usize = 5;
@@ -50,7 +46,7 @@ impl OpenBlocks {
 
 impl Reports {
     /// Visits every file that is open during the whole call, at least once.
-    async fn visit_open_files(
+    pub(super) async fn visit_open_files(
         &self,
         mut visit: impl FnMut(&dyn Tables, InodeId) -> Result<(), NamespaceError>,
     ) -> Result<(), FsError> {
@@ -202,85 +198,5 @@ impl Reports {
             Ok(files)
         });
         read.await
-    }
-}
-
-impl Controls {
-    pub(in crate::rpc) async fn recover_lease(
-        &self,
-        request: wire::RecoverLeaseRequest,
-    ) -> Result<wire::RecoverLeaseResponse, FsError> {
-        let path = view::parse_path(&request.path)?;
-        let found = if request.inode_id == 0 {
-            self.writer_of(&path).await?
-        } else {
-            let inode = InodeId(request.inode_id);
-            let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
-            write.filter(WriteView::is_in_recovery)
-        };
-        let Some(write) = found else { return Ok(wire::RecoverLeaseResponse::default()) };
-        if write.visible {
-            let is_open = write.is_in_recovery() || self.takeover.begin_recovery(&write).await?;
-            let stuck = self.cluster_state.stuck_files.lock().get(&write.inode).cloned();
-            return Ok(wire::RecoverLeaseResponse {
-                recovering: if is_open { write.inode.0 } else { 0 },
-                why: stuck.map(|file| file.why(&self.cluster_state.cluster())).unwrap_or_default(),
-            });
-        }
-        if !request.abort {
-            let why = format!(
-                "{} is uploading it and has flushed nothing, so no data would remain",
-                write.holder
-            );
-            return Err(FsError::NotAllowed { path: request.path, why });
-        }
-        tracing::warn!(
-            path = write.path,
-            holder = write.holder,
-            "an administrator aborted an upload"
-        );
-        let abandon = common(Change::Abandon(wire::AbandonCommand { inode_id: write.inode.0 }));
-        self.driver.propose_hadoop(None, None, Some(write.client), abandon).await?;
-        self.cluster_state.note_abandoned();
-        // The writer may just have flushed.
-        Ok(wire::RecoverLeaseResponse { recovering: write.inode.0, ..Default::default() })
-    }
-
-    /// Returns a write of `path`, or `None` if that is a closed file.
-    async fn writer_of(&self, path: &FsPath) -> Result<Option<WriteView>, FsError> {
-        if path.has_snapshot() {
-            // Reports name a deleted file by such a path. It never takes the lease of a file that is still written.
-            let read = self.driver.read(|tables| {
-                let inode = view::stat(tables, path)?.inode;
-                let write =
-                    view::unfinished_write(tables, inode)?.filter(WriteView::is_in_recovery);
-                Ok((write, abandoned_block(tables, inode)?.is_some()))
-            });
-            let (write, is_abandoned) = read.await?;
-            if is_abandoned && may_have_abandoned_blocks(&self.driver) {
-                let why = "it is still searching the snapshots for open files".to_owned();
-                return Err(FsError::Unavailable { why });
-            }
-            if write.is_some() {
-                return Ok(write);
-            }
-        }
-        let mut found = self.driver.read(|tables| view::writer_of_path(tables, path)).await?;
-        if found.is_none() {
-            // A shared write reserves no path.
-            self.reports
-                .visit_open_files(|tables, inode| {
-                    if found.is_none() {
-                        found = view::unfinished_write(tables, inode)?
-                            .filter(|write| write.path == path.as_str());
-                    }
-                    Ok(())
-                })
-                .await?;
-        }
-        if found.is_none() && self.driver.read(|tables| view::stat(tables, path)).await?.is_dir() {
-            return Err(FsError::IsADirectory { path: path.to_string() });
-        }
-        Ok(found)
     }
 }

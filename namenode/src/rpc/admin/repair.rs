@@ -1,25 +1,18 @@
-//! Administrators' calls that monitor re-replication and control the balancer.
+//! Administrators' calls that monitor re-replication and the balancer.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
-use doldam_proto::wire::{self, balance_request::Action, command::Change};
+use doldam_proto::wire;
 
 use super::report::Reports;
-use crate::config::NamenodeConfig;
 use crate::control::repair_queries::RepairView;
-use crate::control::shared_state::ClusterState;
-use crate::driver::Driver;
-use crate::engine::repair::Event;
+use crate::engine::repair::balance::automatic;
 use crate::engine::repair::balance::moves::{BalanceEnd, BalanceStatus};
-use crate::engine::repair::balance::{WHOLE_PPM, automatic};
 use crate::engine::repair::copy::task::{CopyReason, CopyTask};
 use crate::engine::repair::explain::Explanation;
-use crate::rpc::client::write::lease_takeover::LeaseTakeover;
-use crate::rpc::{Leader, Parts};
 
 /// The maximum number of blocks, and of running copies, in one response.
 const LISTED_MAX: u32 = 1000;
@@ -172,79 +165,7 @@ impl Reports {
     }
 }
 
-/// An administrator's commands to the balancer, the repair planner and lease recovery.
-pub(in crate::rpc) struct Controls {
-    pub(super) driver: Driver,
-    pub(super) cluster_state: Arc<ClusterState>,
-    pub(super) config: Arc<NamenodeConfig>,
-    pub(super) takeover: Arc<LeaseTakeover>,
-    pub(super) reports: Arc<Reports>,
-}
-
-impl Controls {
-    pub(in crate::rpc) fn new(leader: &Leader, parts: &Parts) -> Self {
-        Self {
-            driver: leader.driver.clone(),
-            cluster_state: Arc::clone(&leader.cluster_state),
-            config: Arc::clone(&leader.config),
-            takeover: Arc::clone(&parts.takeover),
-            reports: Arc::clone(&parts.reports),
-        }
-    }
-
-    /// Starts or stops the balancer if the request has an action, and returns the balancer's status.
-    pub(in crate::rpc) async fn balance(
-        &self,
-        request: wire::BalanceRequest,
-    ) -> Result<wire::BalanceResponse, FsError> {
-        let event = match request.action() {
-            Action::Unspecified => None,
-            Action::Start => Some(self.start_of_balance(&request)?),
-            Action::Stop => Some(Event::BalanceStopped),
-        };
-        if let Some(on) = request.automatic {
-            self.set_auto_balance(on).await?;
-        }
-        for event in request.automatic.map(Event::AutoBalanceSet).into_iter().chain(event) {
-            if !self.cluster_state.tell(event).await {
-                return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
-            }
-        }
-        let view = self.reports.repair_view(0, 0, Vec::new()).await?;
-        Ok(wire::BalanceResponse {
-            status: Some(status(&view.balance)),
-            switched: request.automatic.is_some(),
-        })
-    }
-
-    async fn set_auto_balance(&self, on: bool) -> Result<(), FsError> {
-        if on && self.cluster_state.cluster().automation().balance_threshold_ppm == 0 {
-            let why = "the namenode's auto_balance_threshold is 0; change that setting".to_owned();
-            return Err(FsError::InvalidArgument { field: "automatic".to_owned(), why });
-        }
-        self.driver
-            .propose(None, Change::SetAutoBalance(wire::SetAutoBalanceCommand { on }))
-            .await?;
-        tracing::info!(on, "an administrator switched automatic balancing");
-        Ok(())
-    }
-
-    fn start_of_balance(&self, request: &wire::BalanceRequest) -> Result<Event, FsError> {
-        let threshold_ppm = u64::from(request.threshold_ppm);
-        if !(1..WHOLE_PPM).contains(&threshold_ppm) {
-            let field = "threshold_ppm".to_owned();
-            let why = format!("{threshold_ppm} is not between 1 and {}", WHOLE_PPM - 1);
-            return Err(FsError::InvalidArgument { field, why });
-        }
-        let bytes_per_sec = match request.bytes_per_sec {
-            0 => self.config.balance_bytes_per_sec(),
-            limit => limit,
-        };
-        Ok(Event::BalanceStarted { threshold_ppm, bytes_per_sec })
-    }
-}
-
-fn status(status: &BalanceStatus) -> wire::BalanceStatus {
+pub(super) fn status(status: &BalanceStatus) -> wire::BalanceStatus {
     let ppm = |share: u64| u32::try_from(share).unwrap_or(u32::MAX);
     let ended = match status.ended {
         None => "",

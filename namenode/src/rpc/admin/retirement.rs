@@ -1,5 +1,4 @@
-//! Handles datanodes that will not return: removing them from the cluster, ending the repair pause that their loss
-//! caused, and reporting replaced ones.
+//! Removes datanodes that will not return from the cluster.
 
 use doldam_proto::FsError;
 use doldam_proto::id::NodeId;
@@ -9,13 +8,10 @@ use tracing::info;
 
 use super::node_mode::NodeAdmin;
 use super::node_mode::{find, has_name};
-use super::repair::Controls;
-use super::report::Reports;
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::namespace::view;
 use crate::engine::records::security;
-use crate::engine::repair::Event;
-use crate::rpc::{addresses, check_text};
+use crate::rpc::check_text;
 
 /// How a forgotten datanode loses its key. Either way, it needs a valid join token to return to a secured cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,45 +64,6 @@ impl NodeAdmin {
         info!(node = %id, replicas, "an administrator removed a datanode from the cluster");
         let node = self.cluster_state.cluster().address(id).map(Into::into);
         Ok(wire::ForgetNodeResponse { node, replicas })
-    }
-}
-
-impl Controls {
-    /// Ends the repair pause. Returns once reports show that repair has resumed.
-    pub(in crate::rpc) async fn resume_repair(
-        &self,
-    ) -> Result<wire::ResumeRepairResponse, FsError> {
-        let missing = self.cluster_state.end_pause(&self.config.repair().pause);
-        if !missing.is_empty() {
-            info!(missing = missing.len(), "an administrator ended the repair pause");
-        }
-        if !self.cluster_state.tell(Event::RepairResumed).await {
-            return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
-        }
-        // Wait for the control loop to see the change. It handles pending events before it answers this query.
-        self.reports.repair_view(0, 0, Vec::new()).await?;
-        let missing: Vec<u32> = missing.iter().map(|node| node.0).collect();
-        Ok(wire::ResumeRepairResponse { missing: addresses(&self.cluster_state, &missing) })
-    }
-}
-
-impl Reports {
-    /// Returns the offline datanodes whose name or address another datanode has taken over, for the cluster report.
-    pub(super) async fn replaced_datanodes(&self) -> Result<Vec<wire::ReplacedDatanode>, FsError> {
-        let read = self.driver.read(|tables| {
-            let mut replaced = Vec::new();
-            for node in self.cluster_state.cluster().nodes() {
-                let Some(successor) = node.replaced_by() else { continue };
-                replaced.push(wire::ReplacedDatanode {
-                    node_id: node.identity.id.0,
-                    address: node.identity.address.clone(),
-                    replaced_by: successor.0,
-                    replicas: view::replica_sum(tables, node.identity.id)?.count,
-                });
-            }
-            Ok(replaced)
-        });
-        read.await
     }
 }
 

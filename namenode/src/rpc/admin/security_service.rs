@@ -3,25 +3,25 @@
 
 mod delegation;
 mod kerberos;
+mod logins;
 mod manage;
 mod s3;
 mod sessions;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::security::derived_key::Claim;
-use doldam_proto::security::{SESSION_LIFETIME, Secret, ServerRole, short_id};
+use doldam_proto::security::{SESSION_LIFETIME, short_id};
 use doldam_proto::wire::security_service_server::SecurityService;
-use doldam_proto::wire::{self, AuthorityStatus, Grant, ServerRecord};
-use doldam_runtime::Seams;
+use doldam_proto::wire::{self, Grant};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+pub(in crate::rpc) use self::logins::Logins;
 use super::report::Reports;
 use crate::audit::AuditLog;
-use crate::callers::Callers;
 use crate::callers::{PresentedKey, User};
 use crate::driver::Driver;
 use crate::engine::records::security;
@@ -32,8 +32,7 @@ use crate::rpc::client::tokens::BlockTokens;
 use crate::rpc::entry::guard::{Invitation, Server};
 use crate::rpc::responder::Responder;
 use crate::rpc::service::service;
-use crate::rpc::{Gate, Leader, Parts, check_text};
-use crate::security::authority;
+use crate::rpc::{Leader, Parts, check_text};
 
 /// The maximum number of users in one response. Each user is sent with all of their groups and keys.
 const USERS_PER_PAGE: usize = 200;
@@ -277,185 +276,3 @@ service!(
         }
     }
 );
-
-/// Checks sign-ins, and issues keys, sessions and delegation tokens.
-pub(in crate::rpc) struct Logins {
-    driver: Driver,
-    seams: Seams,
-    role: Arc<Role>,
-    gate: Arc<Gate>,
-    callers: Arc<Callers>,
-    audit: Option<Arc<AuditLog>>,
-    responder: Arc<Responder>,
-}
-
-impl Logins {
-    pub(in crate::rpc) fn new(leader: &Leader, responder: &Arc<Responder>) -> Self {
-        Self {
-            driver: leader.driver.clone(),
-            seams: leader.seams.clone(),
-            role: Arc::clone(&leader.role),
-            gate: Arc::clone(&leader.gate),
-            callers: Arc::clone(&leader.callers),
-            audit: leader.audit.clone(),
-            responder: Arc::clone(responder),
-        }
-    }
-
-    /// Returns the cluster's secrets, if they include the credential key.
-    async fn secrets_for_tokens(&self) -> Result<wire::Secrets, FsError> {
-        let secrets = self.role.security.record(&self.driver).await?.secrets;
-        let why = "the leader has not created the credential key yet".to_owned();
-        secrets
-            .filter(|secrets| secrets.credential_key.is_some())
-            .ok_or(FsError::Unavailable { why })
-    }
-
-    /// Returns the credential key, to sign new credentials for the caller who presented `key`.
-    ///
-    /// A client can delay its request after the guard has checked it. That must not carry a login past a rotation.
-    fn signer_for(&self, key: &PresentedKey, secrets: &wire::Secrets) -> Result<Secret, FsError> {
-        let signer = authority::credential_key(&self.role.security.keyring, secrets)?
-            .expect("the secrets include it");
-        if key
-            .kerberos
-            .as_ref()
-            .and_then(|login| login.signer)
-            .is_some_and(|hash| hash != signer.hash())
-        {
-            let path = format!("user {}", key.user);
-            return Err(FsError::NotAllowed { path, why: LOGIN_ENDED.to_owned() });
-        }
-        Ok(signer)
-    }
-
-    pub(in crate::rpc) async fn derive_key(
-        &self,
-        user: User,
-        key: PresentedKey,
-        lifetime: Duration,
-    ) -> Result<wire::DeriveKeyResponse, FsError> {
-        if lifetime.is_zero() || lifetime > TOKEN_LIFETIME_MAX {
-            let why = "must be from 1ms to 366d".to_owned();
-            return Err(FsError::InvalidArgument { field: "lifetime".to_owned(), why });
-        }
-        let secrets = self.secrets_for_tokens().await?;
-        let signer = self.signer_for(&key, &secrets)?;
-        let mut expires_ms = self.seams.clock.wall_ms() + lifetime.as_millis() as u64;
-        if user.key_expires_ms != 0 {
-            expires_ms = expires_ms.min(user.key_expires_ms);
-        }
-        let hash = key.hash.as_bytes();
-        let claim = Claim::new(key.user, std::array::from_fn(|index| hash[index]), expires_ms);
-        let secret = claim.sign(&signer, hash).secret.0.to_vec().into();
-        Ok(wire::DeriveKeyResponse {
-            secret,
-            expires_ms,
-            allows_hadoop_tokens: secrets.allows_hadoop_tokens,
-        })
-    }
-}
-
-impl SecurityAdmin {
-    /// Lists the access keys that were sent in URLs, and can still be used.
-    async fn exposed_keys(&self, now_ms: u64) -> Result<Vec<wire::ExposedKey>, FsError> {
-        let mut usable = Vec::new();
-        for exposed in self.role.security.exposed_keys() {
-            let user =
-                self.driver.read(|tables| Ok(security::user(tables, &exposed.user)?)).await?;
-            let mut keys = user.into_iter().flat_map(|user| user.keys);
-            if keys.any(|stored| {
-                short_id(&stored.hash) == exposed.id && !(1..=now_ms).contains(&stored.expires_ms)
-            }) {
-                usable.push(exposed);
-            }
-        }
-        Ok(usable)
-    }
-
-    async fn enrolled_servers(&self) -> Result<Vec<ServerRecord>, FsError> {
-        self.driver.read(|tables| Ok(security::servers(tables)?)).await
-    }
-
-    async fn security_status(&self) -> Result<wire::SecurityStatusResponse, FsError> {
-        let record = self.role.security.record(&self.driver).await?;
-        let mut servers = self.enrolled_servers().await?;
-        let secrets = record.secrets.unwrap_or_default();
-        let wall_ms = self.seams.clock.wall_ms();
-        servers
-            .sort_by(|a, b| (a.role, a.node_id, &a.address).cmp(&(b.role, b.node_id, &b.address)));
-        for server in &mut servers {
-            server.public_key.clear();
-            server.join_token_hash.clear();
-            if let Some(report) = &mut server.report {
-                report.cluster_keys.retain(|id| *id == secrets.cluster_key);
-            }
-        }
-        let trusted = secrets.authorities.iter().filter(|authority| !authority.retired);
-        let valid =
-            record.join_tokens.iter().filter(|token| token.expires_ms > wall_ms && token.uses > 0);
-        let valid_join_tokens: Vec<_> = valid
-            .map(|token| wire::JoinTokenStatus {
-                id: short_id(&token.hash),
-                expires_ms: token.expires_ms,
-                uses: token.uses,
-            })
-            .collect();
-        Ok(wire::SecurityStatusResponse {
-            required: record.required,
-            wall_ms,
-            authorities: trusted
-                .map(|authority| AuthorityStatus {
-                    id: authority.id,
-                    expires_ms: authority.expires_ms,
-                })
-                .collect(),
-            unenrolled: self.servers_without(&servers, true, |_| true),
-            plain_callers: if record.required {
-                Vec::new()
-            } else {
-                self.role.security.plain_callers()
-            },
-            servers,
-            join_tokens: valid_join_tokens.len() as u32,
-            valid_join_tokens,
-            block_key_created_ms: secrets.block_keys.last().map_or(0, |newest| newest.created_ms),
-            cluster_key: secrets.cluster_key,
-            certificate_lifetime_ms: self.config.certificate_lifetime.0.as_millis() as u64,
-            allows_hadoop_tokens: secrets.allows_hadoop_tokens,
-            exposed_keys: self.exposed_keys(wall_ms).await?,
-            https_expiries: self.role.security.expiries.https(),
-        })
-    }
-
-    /// Lists the group members, and optionally the live datanodes, that have not sent a security report that matches
-    /// `is_wanted`.
-    fn servers_without(
-        &self,
-        servers: &[ServerRecord],
-        with_datanodes: bool,
-        is_wanted: impl Fn(&wire::ServerReport) -> bool,
-    ) -> Vec<String> {
-        let ready = servers
-            .iter()
-            .filter(|server| !server.revoked && server.report.as_ref().is_some_and(&is_wanted));
-        let (namenodes, others): (Vec<_>, Vec<_>) =
-            ready.partition(|server| server.role() == ServerRole::Namenode);
-        let members = self.role.view().members.into_iter().map(|member| member.address);
-        let members =
-            members.filter(|address| namenodes.iter().all(|server| server.address != *address));
-        let mut missing: Vec<String> =
-            members.map(|address| format!("namenode {address}")).collect();
-        if with_datanodes {
-            let ready: std::collections::BTreeSet<u32> =
-                others.iter().map(|server| server.node_id).collect();
-            let cluster = self.cluster_state.cluster();
-            let live = cluster.nodes().filter(|node| node.standing().is_live());
-            missing.extend(
-                live.filter(|node| !ready.contains(&node.identity.id.0))
-                    .map(|node| node.to_address().to_string()),
-            );
-        }
-        missing
-    }
-}

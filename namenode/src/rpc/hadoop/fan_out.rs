@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::block_reports::Pipelines;
 use super::invalid;
-use super::service::Pipelines;
 use crate::engine::fan_out::{Report, Stage, Verdict, compare};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view;

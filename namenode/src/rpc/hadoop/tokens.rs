@@ -11,7 +11,7 @@ use doldam_proto::security::block_token::Operation;
 use doldam_proto::wire::{AccessClaims, BlockToken, DatanodeLogin, NodeAddress, TokenNode};
 use prost::Message;
 
-use super::service::Pipelines;
+use super::block_reports::Pipelines;
 use super::{Invocation, Reply};
 use crate::rpc::client::tokens::claims;
 use crate::rpc::entry::guard::{Refusal, kerberos};

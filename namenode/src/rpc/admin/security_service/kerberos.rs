@@ -1,4 +1,4 @@
-//! Exchanges an HTTP client's SPNEGO token for keys, and reports the state of Kerberos.
+//! Exchanges an HTTP client's SPNEGO token for keys.
 //!
 //! A *sign-in* is a stored token with two keys. Its login key counts as a Kerberos login, and its token key does not.
 
@@ -16,16 +16,15 @@ use prost::Message;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::Logins;
-use super::manage::SecurityAdmin;
 use super::{LOGIN_ENDED, invalid};
 use crate::callers::{PresentedKey, User};
-use crate::engine::namespace::security::kerberos::{AUTHENTICATOR, NOT_ALLOWED, is_same_sign_in};
-use crate::engine::records::{security, tokens};
+use crate::engine::namespace::security::kerberos::{AUTHENTICATOR, is_same_sign_in};
+use crate::engine::records::tokens;
 use crate::metrics::Method;
 use crate::rpc::entry::guard::kerberos::admit_ticket;
 use crate::rpc::entry::guard::{KnownKey, Refusal, login_key, token_key};
 use crate::security::authority;
-use crate::security::kerberos::policy::{Denial, Policy};
+use crate::security::kerberos::policy::Policy;
 use crate::security::kerberos::{commit, proxy};
 
 const MINUTE_MS: u64 = 60_000;
@@ -265,43 +264,5 @@ impl Logins {
     async fn stored_sign_in(&self, wanted: &TokenRecord) -> Result<Option<TokenRecord>, FsError> {
         let stored = self.driver.read(|tables| Ok(tokens::get(tables, &wanted.owner, &wanted.id)?));
         Ok(stored.await?.filter(|stored| is_same_sign_in(stored, wanted)))
-    }
-}
-
-impl SecurityAdmin {
-    /// Reports the state of Kerberos, and maps `principal` unless it is empty.
-    pub(super) async fn kerberos_status(
-        &self,
-        principal: &str,
-    ) -> Result<wire::KerberosStatusResponse, FsError> {
-        let policy = self.logins.kerberos_policy().await?;
-        let role = &self.role;
-        let kerberos = &role.security.kerberos;
-        kerberos.note_report(&role.own_address(), kerberos.report());
-        let mut status = wire::KerberosStatusResponse {
-            settings: policy.as_ref().map(|policy| policy.settings.clone()),
-            members: role
-                .view()
-                .members
-                .into_iter()
-                .map(|member| kerberos.member(member.address))
-                .collect(),
-            wall_ms: self.seams.clock.wall_ms(),
-            ..Default::default()
-        };
-        let read = self.driver.read(|tables| {
-            status.proxies = security::proxies(tables)?;
-            status.tokens = tokens::count(tables, tokens::ALL)?;
-            if !principal.is_empty() {
-                match policy.map(|policy| policy.admit(tables, principal, None, None)) {
-                    Some(Ok(admitted)) => status.mapped_user = admitted.user.name,
-                    Some(Err(Denial::Store(error))) => return Err(error.into()),
-                    Some(Err(denial)) => status.mapping_refusal = denial.to_string(),
-                    None => NOT_ALLOWED.clone_into(&mut status.mapping_refusal),
-                }
-            }
-            Ok(status)
-        });
-        read.await
     }
 }
