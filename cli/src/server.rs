@@ -372,10 +372,10 @@ mod tests {
 
     #[test]
     fn an_error_of_a_group_has_its_own_next_step() {
-        let error = GroupError::OldRelease { address: "a:1".into() };
+        let error = GroupError::NoAddress { listen: "a:1".into() };
         let error = namenode_not_started("the namenode", error.into());
-        assert!(error.one_line().ends_with("too old to form a group"), "{}", error.one_line());
-        assert_eq!(error.next_step(), "upgrade it first");
+        assert!(error.one_line().ends_with("address from a:1"), "{}", error.one_line());
+        assert_eq!(error.next_step(), "pass --advertise HOST:PORT");
 
         let failure =
             |error: GroupError| TaskFailure { name: "namenode".into(), cause: error.to_string() };

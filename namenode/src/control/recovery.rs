@@ -1,5 +1,5 @@
 //! Connects lease recovery to the datanodes' reports, the log and the administrators' calls. Also schedules the
-//! recovery of [deleted open files](crate::engine::namespace::snapshot::deleted_open_files) that older releases left.
+//! recovery of [deleted open files](crate::engine::namespace::snapshot::deleted_open_files) that have no lease.
 
 use doldam_proto::id::NodeId;
 use doldam_proto::wire::AdoptOpenBlocksCommand;

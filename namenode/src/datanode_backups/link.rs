@@ -72,7 +72,7 @@ impl Link {
         let Some(failure) = response.failure else { return Ok(response) };
         let why = match failure.code() {
             Code::BadRequest => {
-                format!("{}; if it is older than 0.2.0, upgrade it", failure.message)
+                format!("{}; if it runs another release, upgrade it", failure.message)
             }
             _ => failure.message,
         };

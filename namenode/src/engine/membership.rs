@@ -62,7 +62,7 @@ pub(crate) fn successor(id: u64) -> u64 {
 }
 
 /// Whether a request to remove the member `wanted` applies to the member `found` at its address. A retry must spare a
-/// namenode that has joined there since. Older clients send 0.
+/// namenode that has joined there since. A client that does not know the member sends 0.
 pub(crate) fn is_removal_of(wanted: u64, found: u64) -> bool {
     wanted == 0 || found == wanted || found == successor(wanted)
 }

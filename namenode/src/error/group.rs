@@ -32,8 +32,6 @@ pub enum GroupError {
         "cannot join the cluster: {why}. Check --join, and that a majority of the cluster's namenodes is running"
     )]
     Unreachable { why: String },
-    #[error("the namenode at {address} is too old to form a group; upgrade it first")]
-    OldRelease { address: String },
     #[error("the cluster refused this namenode")]
     Refused(#[source] FsError),
     #[error(

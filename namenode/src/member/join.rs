@@ -148,9 +148,6 @@ impl<'a> Search<'a> {
         let address = address.to_owned();
         let view = match view_of(&self.setup.seams, &address).await {
             Ok(view) => view,
-            Err(status) if status.code() == Code::Unimplemented => {
-                return Err(GroupError::OldRelease { address });
-            }
             Err(status) if status.code() == Code::Unauthenticated => {
                 let why = format!(
                     "{}; a namenode joins with a token from `doldam admin join-token --role namenode`, in \

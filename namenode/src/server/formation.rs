@@ -122,11 +122,9 @@ fn reason_to_wait(error: &NamenodeError) -> Option<String> {
         | NamenodeError::Group(GroupError::Unreachable { why }) => {
             Some(format!("cannot join the cluster: {why}. {IF_LOST}"))
         }
-        NamenodeError::Group(
-            GroupError::Refused(_)
-            | GroupError::WrongCluster { .. }
-            | GroupError::OldRelease { .. },
-        ) => Some(with_causes(error)),
+        NamenodeError::Group(GroupError::Refused(_) | GroupError::WrongCluster { .. }) => {
+            Some(with_causes(error))
+        }
         _ => None,
     }
 }

@@ -26,8 +26,8 @@ pub struct StoreLoad {
     pub unwritten: bool,
     /// Whether a checkpoint is being written, or is written but not yet used for reads.
     pub flush_running: bool,
-    /// Whether the next checkpoint raises the format version. Until it is written, an older release does not refuse the
-    /// directory for its version, but stops at a journal record that it does not know and reports damage.
+    /// Whether the next checkpoint raises the format version. Until it is written, the journal may have records that
+    /// are newer than the stored version.
     pub raises_format: bool,
 }
 

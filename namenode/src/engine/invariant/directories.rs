@@ -17,7 +17,7 @@ pub(super) fn check(
     found: &mut Findings,
 ) -> Result<(), StoreError> {
     if !state.counters.totals_kept {
-        return Ok(()); // An older release wrote this state. Its totals are computed at start-up.
+        return Ok(()); // A migration computes the totals at start-up.
     }
     let mut expected: BTreeMap<InodeId, (u64, DirectoryTotals)> = BTreeMap::new();
     for (id, record) in state.inodes.iter().filter(|(_, record)| record.file.is_none()) {

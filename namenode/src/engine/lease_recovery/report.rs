@@ -30,8 +30,7 @@ pub struct RecoveredReplica {
     pub generation: Generation,
     /// The replica's length in bytes; 0 if the node has no data for the block.
     pub length: u64,
-    /// The length of the prefix that matches the hashes that the datanode recorded when the writer sent it. Datanodes
-    /// of version 0.1.0 report 0.
+    /// The length of the prefix that matches the hashes that the datanode recorded when the writer sent it.
     pub received: u64,
     /// The hash of each 64 KiB checksum chunk (group) of the replica.
     pub groups: Vec<ChainingValue>,

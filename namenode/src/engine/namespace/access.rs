@@ -296,7 +296,7 @@ impl ChangeCheck<'_> {
         operations.iter().try_for_each(|operation| self.meets(*operation, &target))
     }
 
-    /// An older member of the group would refuse an owner who may not write.
+    /// A replayed command may precede the rule that lets an owner set times without write permission.
     fn set_times(&self, path: &str) -> Result<(), NamespaceError> {
         self.operation(
             if self.has_access_rule { Operation::SetTimes } else { Operation::Modify },

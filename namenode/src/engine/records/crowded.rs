@@ -32,8 +32,7 @@ pub(crate) fn domains(tables: &dyn Tables) -> Result<Option<FailureDomains>, Sto
     tables.get(Table::Meta, DOMAINS)?.map(|value| decode(Table::Meta, value)).transpose()
 }
 
-/// Like [`domains`], unless an older release has used the store since. It ignores the index, and drops the counters
-/// that it does not know.
+/// Like [`domains`], unless the backlog has not been started. The index may then be outdated.
 pub(crate) fn trusted_domains(tables: &dyn Tables) -> Result<Option<FailureDomains>, StoreError> {
     if meta::counters(tables)?.backlog_version == 0 { Ok(None) } else { domains(tables) }
 }

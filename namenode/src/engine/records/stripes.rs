@@ -138,7 +138,7 @@ pub(crate) fn policies(
     Ok(found)
 }
 
-/// Whether the table has no record, so that a release without erasure coding could read the state.
+/// Whether the table has no record.
 pub(crate) fn is_empty(tables: &dyn Tables) -> Result<bool, StoreError> {
     let mut is_empty = true;
     super::scan(tables, Table::Stripes, &[], Bound::Unbounded, &mut |_, _| {

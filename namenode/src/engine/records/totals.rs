@@ -12,7 +12,7 @@ use super::{Flow, damaged, decode, encode, exactly, multi_get};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 /// Returns a directory's content summary and policy. Returns `None` for a file. May also do so while the summaries are
-/// first computed after an upgrade.
+/// first computed by a migration.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<Option<TotalsRecord>, StoreError> {
     let value = tables.get(Table::Totals, &id.0.to_be_bytes())?;
     value.map(|value| decode(Table::Totals, value)).transpose()

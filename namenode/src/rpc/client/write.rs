@@ -35,7 +35,7 @@ use crate::rpc::client::write::placement::Placer;
 use crate::rpc::tail_rewrites::TailRewrites;
 use crate::rpc::{Leader, addresses, check_text, note_commits, request_of, wrong_outcome};
 
-/// The maximum number of uncommitted blocks of one file. Clients of version 0.1.0 commit 256 at a time.
+/// The maximum number of uncommitted blocks of one file.
 const OPEN_BLOCKS_MAX: usize = 1024;
 
 /// The calls that create, extend and close files.

@@ -106,8 +106,8 @@ pub(in crate::rpc) fn check(
     })
 }
 
-/// Returns how many milliseconds the datanode's clock is ahead of the namenode's. Returns 0 for an older datanode that
-/// does not send its time.
+/// Returns how many milliseconds the datanode's clock is ahead of the namenode's. Returns 0 if the heartbeat has no
+/// time.
 fn clock_ahead(theirs: u64, ours: u64) -> i64 {
     let limited = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     if theirs == 0 { 0 } else { limited(theirs).saturating_sub(limited(ours)) }

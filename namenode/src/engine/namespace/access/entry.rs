@@ -196,8 +196,7 @@ impl Entry {
     }
 }
 
-/// Returns the permissions of a file or directory. Inodes created before Doldam had permissions are open to all users,
-/// so that an upgrade locks no user out.
+/// Returns the permissions of a file or directory. An inode without stored permissions is open to all users.
 pub(crate) fn permissions_of(record: &InodeRecord) -> Permissions {
     let old = || {
         if record.file.is_some() { Permissions::OLD_FILE } else { Permissions::OLD_DIRECTORY }

@@ -118,7 +118,7 @@ impl Operation {
     /// Returns the conditions for all callers, those that HDFS adds, and those that only a secured cluster adds. An
     /// authenticated caller must meet all three, so the rules of a secured cluster do not depend on the protocol.
     ///
-    /// Only ever add conditions. During a rolling upgrade, older namenodes check each change again.
+    /// Only ever add conditions. Members that replay a change may check it again by their own rules.
     #[rustfmt::skip]
     const fn row(self) -> [&'static [Need]; 3] {
         use Need::{

@@ -37,7 +37,7 @@ pub(crate) fn count(
     if !has_begun(&txn.counters) {
         (txn.counters.census_next, txn.counters.census_end) =
             (ROOT_INODE.0, txn.counters.next_inode);
-        // Records exist only if an older release has run on this state since an earlier census.
+        // Records exist only if the counters of an earlier census were lost in a downgrade.
         for stale in owners::after(&txn.set, "", usize::MAX)? {
             owners::put(&mut txn.set, &UserUsage { names: 0, space: 0, ..stale });
         }

@@ -1,4 +1,4 @@
-//! Computes directory usage (content summaries) for metadata from a release that did not store it. This runs in
+//! Computes directory usage (content summaries) for a [migration](crate::migrate). This runs in
 //! batches, before any request is served. After that, [`usage`](super::usage) maintains it.
 
 use std::collections::BTreeMap;

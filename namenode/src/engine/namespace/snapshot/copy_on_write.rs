@@ -294,7 +294,7 @@ pub(crate) fn with_current_locations(
     then: BlockRecord,
 ) -> Result<BlockRecord, StoreError> {
     let Some((inode, index)) = block_owners::get(tables, BlockId(then.block_id))? else {
-        return Ok(then); // An older release recorded that a power failure lost the block.
+        return Ok(then); // The metadata records that a power failure lost the block.
     };
     let missing = || damaged(Table::Blocks, format!("block {} belongs to no file", then.block_id));
     let now = blocks::get(tables, inode, index)?.ok_or_else(missing)?;

@@ -120,7 +120,7 @@ pub(crate) fn discard_unseen_append(
     Ok(())
 }
 
-/// Returns the open last block of an unlinked file that an older release left without a lease, if `id` is such a file.
+/// Returns the open last block of an unlinked file that has no lease, if `id` is such a file.
 pub(crate) fn abandoned_block(
     tables: &dyn Tables,
     id: InodeId,

@@ -47,8 +47,8 @@ pub fn totals(tables: &dyn Tables) -> Result<Totals, StoreError> {
     })
 }
 
-/// Whether the directories' content summaries are maintained. If not, an older release wrote the metadata, and they
-/// must be computed before any other command runs.
+/// Whether the directories' content summaries are maintained. If not, a migration must compute them
+/// before any other command runs.
 ///
 /// # Errors
 /// If the store fails, or holds no namespace yet.

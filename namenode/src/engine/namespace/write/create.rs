@@ -29,7 +29,7 @@ use crate::engine::namespace::tree::mkdir::make_missing;
 use crate::engine::records::{children, damaged, inodes, leases, pending};
 use crate::engine::tables::Table;
 
-/// Returns the change for `command`, which an older release either applies correctly or refuses.
+/// Returns the change for `command`, whose journal variant depends on the fields that it uses.
 pub(crate) fn change_of(command: CreateCommand) -> Change {
     if command.spare.is_some() || command.complete_empty {
         Change::CreateWhole(command)

@@ -55,7 +55,7 @@ pub(crate) fn requested(
     let is_canned = upload.as_ref().is_some_and(|it| it.canned() != CannedAcl::Unspecified);
     let mut access = match &command.access {
         Some(access) => access.clone(),
-        // The request of an older client.
+        // A replayed command, or a request without `access`.
         None if is_canned || (keeps_replaced && is_plain) => {
             Box::new(NewAccess { umask: command.masked_bits, ..NewAccess::default() })
         }
