@@ -16,10 +16,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Updates the disk space metrics periodically until the future is dropped. Each check runs on a blocking thread, so a
 /// hung disk stalls nothing else and the metrics keep their last values.
-pub(crate) async fn watch(disk: Arc<dyn Disk>, folder: PathBuf, metrics: Arc<Metrics>) {
+pub(crate) async fn watch(disk: Arc<dyn Disk>, dir: PathBuf, metrics: Arc<Metrics>) {
     let mut is_failing = false;
     loop {
-        let (asked, path) = (Arc::clone(&disk), folder.clone());
+        let (asked, path) = (Arc::clone(&disk), dir.clone());
         let seen = run_blocking(move || asked.space(&path)).await;
         match seen.unwrap_or_else(|panicked| Err(io::Error::other(panicked))) {
             Ok(space) => {
@@ -28,8 +28,8 @@ pub(crate) async fn watch(disk: Arc<dyn Disk>, folder: PathBuf, metrics: Arc<Met
             }
             Err(cause) => {
                 if !is_failing {
-                    let folder = folder.display();
-                    warn!(directory = %folder, %cause, "cannot determine the free space on the namenode's disk");
+                    let dir = dir.display();
+                    warn!(directory = %dir, %cause, "cannot determine the free space on the namenode's disk");
                 }
                 is_failing = true;
             }

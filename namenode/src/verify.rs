@@ -80,7 +80,7 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<VerifiedDirectory, Sta
     }
     let cluster = identity.cluster;
     match view::cluster_id(&store)? {
-        Some(state) if state != cluster => Err(StartError::MixedUp { folder: cluster, state }),
+        Some(state) if state != cluster => Err(StartError::MixedUp { directory: cluster, state }),
         Some(_) | None => {
             Ok(VerifiedDirectory { cluster, checkpoint, store, warnings, member, _lock: lock })
         }

@@ -61,7 +61,7 @@ impl TrashKeeper {
         };
         let ExpireTrashOutcome { more, after_user, after_name, expired } = slice.clone();
         if expired > 0 {
-            info!(folders = expired, "permanently deleted expired trash entries");
+            info!(directories = expired, "permanently deleted expired trash entries");
         }
         if !more && !self.of_hadoop {
             (self.of_hadoop, self.running) = (true, true);

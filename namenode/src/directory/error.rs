@@ -50,12 +50,12 @@ pub enum StartError {
     },
     /// The `VERSION` file and the stored metadata belong to different clusters.
     #[error(
-        "the file VERSION names cluster {folder}, but the store and journal belong to cluster {state}: \
+        "the file VERSION names cluster {directory}, but the store and journal belong to cluster {state}: \
          VERSION is damaged, or the files come from different namenodes. {RECOVERY}"
     )]
     MixedUp {
         /// The cluster id in `VERSION`.
-        folder: ClusterId,
+        directory: ClusterId,
         /// The cluster id in the store and journal.
         state: ClusterId,
     },

@@ -101,18 +101,18 @@ pub(super) async fn start(
     let driver = start_threads(opened, &options, seams, tasks, metrics)?;
     let format = |tables: &dyn crate::engine::tables::Tables| Ok(view::cluster_id(tables)?);
     let cluster = driver.read(format).await.map_err(StartError::Format)?;
-    let folder = driver.cluster_id();
+    let directory = driver.cluster_id();
     match cluster {
-        Some(state) if state == folder => {}
-        Some(state) => return Err(StartError::MixedUp { folder, state }),
+        Some(state) if state == directory => {}
+        Some(state) => return Err(StartError::MixedUp { directory, state }),
         None => {
             let change = Change::Format(FormatCommand {
-                cluster_id: folder.to_bytes(),
+                cluster_id: directory.to_bytes(),
                 is_automatic: options.is_format_automatic,
             });
             let formatted = driver.submit(None, options.founder.clone(), change).await;
             formatted.map_err(StartError::Format)?;
-            info!(cluster = %folder, "formatted a new namenode");
+            info!(cluster = %directory, "formatted a new namenode");
         }
     }
     let has_totals = driver.read(|tables| Ok(view::totals_are_kept(tables)?)).await;
@@ -159,8 +159,8 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
     };
     make_private(disk.as_ref(), dir);
     let [journal_dir, store_dir] = [JOURNAL_DIR, STORE_DIR].map(|name| dir.join(name));
-    for folder in [&journal_dir, &store_dir] {
-        create_dir_durably(disk.as_ref(), folder).map_err(StartError::io("creating", folder))?;
+    for subdir in [&journal_dir, &store_dir] {
+        create_dir_durably(disk.as_ref(), subdir).map_err(StartError::io("creating", subdir))?;
     }
     let store_options = StoreOptions { cache_bytes: options.cache_bytes, ..Default::default() };
     let mut store = Store::open(disk, &store_dir, store_options)?;

@@ -78,7 +78,7 @@ impl Running {
     }
 
     /// Returns each number `n` below `count` for which the directory `/d<n>` exists.
-    async fn folders(&self, count: u64) -> Vec<u64> {
+    async fn directories(&self, count: u64) -> Vec<u64> {
         let mut found = Vec::new();
         for number in 0..count {
             let path = FsPath::parse(&format!("/d{number}")).unwrap();

@@ -10,7 +10,7 @@ use doldam_test_support::disk::SimDisk;
 
 use super::record::{Record, SECTOR_BYTES};
 use super::segment::RECORDS_START;
-use super::test_journal::{FOLDER, journal_of, read_all, record_of, segment_path, start_small};
+use super::test_journal::{DIR, journal_of, read_all, record_of, segment_path, start_small};
 use super::{CoveredDamage, JournalError, Replay};
 
 /// Records 1 to 4 are in the first segment, 5 to 8 in the second.
@@ -131,7 +131,7 @@ fn inspecting_reports_covered_damage_in_every_segment_and_changes_nothing() {
     let contents = || disk.paths().iter().map(|path| disk.bytes_of(path)).collect::<Vec<_>>();
     let before = contents();
     let shared = Arc::clone(&disk) as Arc<dyn Disk>;
-    let mut replay = Replay::inspect(shared, Path::new(FOLDER), JournalIndex(7)).unwrap();
+    let mut replay = Replay::inspect(shared, Path::new(DIR), JournalIndex(7)).unwrap();
     let mut found = Vec::new();
     while let Some(record) = replay.next_record().unwrap() {
         found.push(record.index.0);

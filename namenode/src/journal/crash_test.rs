@@ -9,9 +9,7 @@ use doldam_test_support::disk::{SimDisk, SyncFailure};
 use proptest::prelude::*;
 
 use super::record::Record;
-use super::test_journal::{
-    FOLDER, read_all, record_of, segment_path, small, start_small, start_with,
-};
+use super::test_journal::{DIR, read_all, record_of, segment_path, small, start_small, start_with};
 use super::{CommitLoop, JournalOptions, JournalWriter};
 
 #[derive(Debug, Clone)]
@@ -90,7 +88,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let disk = SimDisk::with_directory(FOLDER);
+        let disk = SimDisk::with_directory(DIR);
         let (_, end) = read_all(&disk, 1).unwrap();
         let (writer, commit_loop, _) = start_small(end).unwrap();
         let (appended, segment_bytes) = (Vec::new(), small().segment_bytes);

@@ -8,7 +8,7 @@ use doldam_test_support::disk::SimDisk;
 use super::JournalError;
 use super::record::{Record, SECTOR_BYTES};
 use super::segment::RECORDS_START;
-use super::test_journal::{FOLDER, journal_of, read_all, record_of, segment_path, start_small};
+use super::test_journal::{DIR, journal_of, read_all, record_of, segment_path, start_small};
 
 /// Payload lengths that fill one segment and part of a second.
 const BATCHES: &[&[usize]] =
@@ -115,7 +115,7 @@ fn before_the_mark_is_written_a_lost_sector_is_undetected_only_in_the_last_batch
 
 #[test]
 fn a_torn_acknowledgement_mark_falls_back_to_the_previous_one() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (_writer, mut commit_loop, _) = start_small(end).unwrap();
     for index in 1..=3 {
@@ -150,7 +150,7 @@ fn records_in_another_order_are_damage() {
 
 #[test]
 fn a_record_of_an_earlier_epoch_than_the_one_before_is_damage() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (_writer, mut commit_loop, _) = start_small(end).unwrap();
     for (index, epoch) in [(1, 5), (2, 4)] {
@@ -194,7 +194,7 @@ fn a_journal_that_ends_before_the_checkpoint_is_refused() {
     assert_eq!(read_all(&disk, 2).unwrap().0, records[1..]);
     let error = read_all(&disk, 4).unwrap_err();
     assert!(matches!(error, JournalError::MissingEnd { .. }), "{error}");
-    let empty = SimDisk::with_directory(FOLDER);
+    let empty = SimDisk::with_directory(DIR);
     let error = read_all(&empty, 2).unwrap_err();
     assert!(matches!(error, JournalError::MissingEnd { .. }), "{error}");
 }

@@ -13,7 +13,7 @@ use super::{
     SegmentKeeper, start,
 };
 
-pub(super) const FOLDER: &str = "/journal";
+pub(super) const DIR: &str = "/journal";
 
 /// Returns options for the smallest segments, which hold 4 KiB of records each.
 pub(super) fn small() -> JournalOptions {
@@ -33,7 +33,7 @@ pub(super) fn read_all(
     from: u64,
 ) -> Result<(Vec<Record>, JournalEnd), JournalError> {
     let disk = Arc::clone(disk) as Arc<_>;
-    let mut replay = Replay::open(disk, Path::new(FOLDER), JournalIndex(from))?;
+    let mut replay = Replay::open(disk, Path::new(DIR), JournalIndex(from))?;
     let mut records = Vec::new();
     while let Some(record) = replay.next_record()? {
         let payload = Bytes::copy_from_slice(record.payload);
@@ -60,7 +60,7 @@ pub(super) fn start_with(
 /// Creates a journal from batches, each given as its records' payload lengths. All records are acknowledged. `marked`
 /// says whether the segment's header records that too.
 pub(super) fn journal_of(batches: &[&[usize]], marked: bool) -> (Arc<SimDisk>, Vec<Record>) {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (_writer, mut commit_loop, _keeper) = start_small(end).unwrap();
     let mut records: Vec<Record> = Vec::new();
@@ -81,5 +81,5 @@ pub(super) fn journal_of(batches: &[&[usize]], marked: bool) -> (Arc<SimDisk>, V
 
 /// Returns the path of the test journal's segment with this number.
 pub(super) fn segment_path(number: u64) -> PathBuf {
-    super::segment::path_of(Path::new(FOLDER), number)
+    super::segment::path_of(Path::new(DIR), number)
 }

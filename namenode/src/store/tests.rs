@@ -14,12 +14,12 @@ use proptest::prelude::*;
 use super::{Store, StoreOptions};
 use crate::engine::tables::{Change, Changes, MemoryTables, StoreError, Table, Tables};
 
-const FOLDER: &str = "/store";
+const DIR: &str = "/store";
 const SMALL: StoreOptions = StoreOptions { cache_bytes: 1 << 20, check_at_open: false };
 
 fn open(disk: &Arc<SimDisk>) -> Result<Store, StoreError> {
     let disk = Arc::clone(disk) as Arc<dyn Disk>;
-    Store::open(&disk, Path::new(FOLDER), SMALL)
+    Store::open(&disk, Path::new(DIR), SMALL)
 }
 
 fn put(key: &str, value: &str) -> Changes {
@@ -36,7 +36,7 @@ fn value(store: &Store, key: &str) -> Option<String> {
 
 #[test]
 fn a_checkpoint_survives_and_what_came_after_does_not() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     assert_eq!(store.applied_index(), JournalIndex(0));
     store.commit(put("a", "1"), JournalIndex(3));
@@ -55,7 +55,7 @@ fn a_checkpoint_survives_and_what_came_after_does_not() {
 
 #[test]
 fn commits_and_reads_continue_during_a_flush() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));
     let job = store.freeze().unwrap();
@@ -74,7 +74,7 @@ fn commits_and_reads_continue_during_a_flush() {
 
 #[test]
 fn nothing_is_frozen_where_nothing_was_applied() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     assert!(store.freeze().is_none());
     store.commit(Changes::new(), JournalIndex(1));
@@ -84,7 +84,7 @@ fn nothing_is_frozen_where_nothing_was_applied() {
 #[test]
 #[should_panic(expected = "would overtake the journal")]
 fn a_checkpoint_never_overtakes_the_journal() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(2));
     let _never = store.checkpoint(JournalIndex(1));
@@ -92,7 +92,7 @@ fn a_checkpoint_never_overtakes_the_journal() {
 
 #[test]
 fn a_failed_flush_is_an_error_and_leaves_the_checkpoint_before() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));
     store.checkpoint(JournalIndex(1)).unwrap();
@@ -107,16 +107,16 @@ fn a_failed_flush_is_an_error_and_leaves_the_checkpoint_before() {
 
 #[test]
 fn an_invalid_database_file_is_refused() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     drop(open(&disk).unwrap());
-    let path = Path::new(FOLDER).join("tables.redb");
+    let path = Path::new(DIR).join("tables.redb");
     disk.damage(&path, |bytes| bytes.fill(b'x'));
     assert!(matches!(open(&disk), Err(StoreError::DamagedStore { .. })));
 }
 
 #[test]
 fn a_changed_byte_is_found_when_every_page_is_checked() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     let mut model = MemoryTables::new();
     for index in 1..=120 {
@@ -126,7 +126,7 @@ fn a_changed_byte_is_found_when_every_page_is_checked() {
     }
     store.checkpoint(JournalIndex(120)).unwrap();
     drop(store);
-    let path = Path::new(FOLDER).join("tables.redb");
+    let path = Path::new(DIR).join("tables.redb");
     let untouched = disk.bytes_of(&path);
     let mut refused = 0;
     for place in (0..untouched.len()).step_by(499) {
@@ -134,7 +134,7 @@ fn a_changed_byte_is_found_when_every_page_is_checked() {
         disk.flip(&path, place);
         let disk = disk as Arc<dyn Disk>;
         let options = StoreOptions { check_at_open: true, ..SMALL };
-        match Store::open(&disk, Path::new(FOLDER), options) {
+        match Store::open(&disk, Path::new(DIR), options) {
             Ok(store) => assert_same(&store, &model),
             Err(_) => refused += 1,
         }
@@ -144,7 +144,7 @@ fn a_changed_byte_is_found_when_every_page_is_checked() {
 
 #[test]
 fn a_scan_stops_when_the_visitor_breaks() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));
     store.checkpoint(JournalIndex(1)).unwrap();
@@ -196,7 +196,7 @@ proptest! {
     fn a_crash_leaves_a_checkpoint_and_the_replay_completes_it(
         steps in prop::collection::vec(step(), 1..30),
     ) {
-        let mut disk = SimDisk::with_directory(FOLDER);
+        let mut disk = SimDisk::with_directory(DIR);
         let mut store = open(&disk).unwrap();
         let mut journal: Vec<(u8, u8)> = Vec::new();
         for step in steps {

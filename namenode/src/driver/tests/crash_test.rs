@@ -34,7 +34,7 @@ async fn propose_all(running: &Running, count: u64) -> Vec<(u64, Outcome)> {
 /// outcome.
 async fn check_reopened(disk: Arc<SimDisk>, count: u64, acknowledged: &[(u64, Outcome)]) {
     let running = start_with(options(Path::new(DIR)), disk).await.unwrap();
-    let found = running.folders(count).await;
+    let found = running.directories(count).await;
     for (number, _) in acknowledged {
         assert!(found.contains(number), "/d{number} was acknowledged and is gone");
     }
@@ -43,7 +43,7 @@ async fn check_reopened(disk: Arc<SimDisk>, count: u64, acknowledged: &[(u64, Ou
     for (number, outcome) in acknowledged {
         assert_eq!(&retried[usize::try_from(*number).unwrap()].1, outcome);
     }
-    assert_eq!(running.folders(count).await.len() as u64, count);
+    assert_eq!(running.directories(count).await.len() as u64, count);
     running.stop().await;
 }
 
@@ -105,7 +105,7 @@ async fn everything_survives_stops_starts_and_many_checkpoints() {
         assert!(epoch > last_epoch, "each start has a later one");
         last_epoch = epoch;
         let done = round * COUNT / 4;
-        assert_eq!(running.folders(COUNT).await, (0..done).collect::<Vec<_>>());
+        assert_eq!(running.directories(COUNT).await, (0..done).collect::<Vec<_>>());
         for number in done..done + COUNT / 4 {
             running.mkdir(number).await.unwrap();
         }
@@ -125,18 +125,18 @@ async fn a_long_journal_is_replayed_without_a_checkpoint() {
     assert_eq!(acknowledged.len(), 500);
     // Copy the directory while the driver runs, to get the state that a killed process leaves.
     let copy = tempfile::tempdir().unwrap();
-    for folder in ["", "journal", "store"] {
-        std::fs::create_dir_all(copy.path().join(folder)).unwrap();
-        for entry in std::fs::read_dir(dir.path().join(folder)).unwrap() {
+    for subdir in ["", "journal", "store"] {
+        std::fs::create_dir_all(copy.path().join(subdir)).unwrap();
+        for entry in std::fs::read_dir(dir.path().join(subdir)).unwrap() {
             let entry = entry.unwrap();
             if entry.file_type().unwrap().is_file() {
-                let to = copy.path().join(folder).join(entry.file_name());
+                let to = copy.path().join(subdir).join(entry.file_name());
                 std::fs::copy(entry.path(), to).unwrap();
             }
         }
     }
     let reopened = start(copy.path()).await;
-    assert_eq!(reopened.folders(500).await.len(), 500);
+    assert_eq!(reopened.directories(500).await.len(), 500);
     reopened.stop().await;
     running.stop().await;
 }

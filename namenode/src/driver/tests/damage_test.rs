@@ -75,7 +75,7 @@ fn damage_name(disk: &SimDisk, file: &str) {
 
 async fn assert_whole(disk: &Arc<SimDisk>) {
     let running = start_on(disk).await.unwrap();
-    assert_eq!(running.folders(DIRECTORIES).await, [0, 1, 2]);
+    assert_eq!(running.directories(DIRECTORIES).await, [0, 1, 2]);
     running.stop().await;
     assert_eq!(format_of(disk), identity::FORMAT);
 }
@@ -205,7 +205,7 @@ async fn the_scrub_reports_damage_while_the_namenode_serves() {
     let good = disk.bytes_of(&path("store/tables.redb"));
     damage_name(&disk, "store/tables.redb");
     assert!(errors_of_next_pass().await > 0);
-    assert_eq!(running.folders(DIRECTORIES).await, [0, 1, 2]);
+    assert_eq!(running.directories(DIRECTORIES).await, [0, 1, 2]);
     disk.damage(&path("store/tables.redb"), |bytes| *bytes = good);
     assert_eq!(errors_of_next_pass().await, 0);
 

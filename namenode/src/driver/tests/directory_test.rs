@@ -38,7 +38,7 @@ async fn a_cluster_keeps_its_id_and_another_clusters_state_is_refused() {
     let mixed = start_with(options(dir.path()), Arc::new(RealDisk)).await;
     assert!(matches!(
         mixed.map(|_| ()),
-        Err(StartError::MixedUp { folder, state }) if folder == other && state == cluster
+        Err(StartError::MixedUp { directory, state }) if directory == other && state == cluster
     ));
 }
 

@@ -10,7 +10,7 @@ use doldam_test_support::disk::{SimDisk, SyncFailure};
 use parking_lot::Mutex;
 
 use crate::journal::test_journal::{
-    FOLDER, journal_of, read_all, record_of, segment_path, small, start_small,
+    DIR, journal_of, read_all, record_of, segment_path, small, start_small,
 };
 use crate::journal::{
     AppendDone, CommitLoop, JournalError, JournalOptions, JournalWriter, Record, start,
@@ -38,7 +38,7 @@ fn told() -> (impl Fn(u64) -> AppendDone, Receiver<Told>) {
 
 #[test]
 fn everything_that_waits_shares_one_sync() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (writer, commit_loop) = new_journal(&disk, JournalOptions::default());
     let (done, told) = told();
     for index in 1..=100 {
@@ -56,7 +56,7 @@ fn everything_that_waits_shares_one_sync() {
 
 #[test]
 fn many_producers_and_segments_keep_the_order() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (writer, commit_loop, keeper) = start_small(end).unwrap();
     let (done, told) = told();
@@ -95,7 +95,7 @@ fn many_producers_and_segments_keep_the_order() {
 
 #[test]
 fn a_failed_sync_is_final() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
     writer.append(vec![record_of(1, 3000)], done(1)).unwrap();
@@ -118,7 +118,7 @@ fn a_failed_sync_is_final() {
 
 #[test]
 fn dropping_the_commit_loop_fails_pending_and_later_appends() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
     writer.append(vec![record_of(1, 10)], done(1)).unwrap();
@@ -130,7 +130,7 @@ fn dropping_the_commit_loop_fails_pending_and_later_appends() {
 
 #[test]
 fn an_append_with_an_out_of_order_or_oversized_record_is_refused_atomically() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
     let error = writer.append(vec![record_of(1, 10), record_of(3, 10)], done(1)).unwrap_err();
@@ -148,7 +148,7 @@ fn an_append_with_an_out_of_order_or_oversized_record_is_refused_atomically() {
 
 #[test]
 fn an_append_blocks_while_the_queue_is_full() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let options = JournalOptions { queue_bytes_max: 4096, ..small() };
     let (writer, commit_loop) = new_journal(&disk, options);
     let (done, told) = told();
@@ -168,7 +168,7 @@ fn an_append_blocks_while_the_queue_is_full() {
 
 #[test]
 fn an_idle_journal_marks_what_it_has_acknowledged() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let options = JournalOptions { mark_after: std::time::Duration::ZERO, ..small() };
     let (writer, commit_loop) = new_journal(&disk, options);
     let (done, told) = told();
@@ -210,7 +210,7 @@ fn a_new_epoch_is_remembered_without_any_record() {
 
 #[test]
 fn a_journal_of_several_epochs_is_read_from_its_start() {
-    let disk = SimDisk::with_directory(FOLDER);
+    let disk = SimDisk::with_directory(DIR);
     let mut appended = Vec::new();
     for epoch in 1..=4 {
         let clock = Arc::new(ManualClock::default());

@@ -173,8 +173,9 @@ async fn the_report_shows_the_free_space_of_working_volumes_and_of_the_namenode(
         vec![volume("/disk1", 60, false), volume("/disk2", 3, false), volume("/disk3", 0, true)];
     node.send(message).await;
     let is_told = |report: &wire::ReportResponse| {
-        let folders = report_of(report, node.id).volumes.iter();
-        let rooms = folders.map(|folder| (&*folder.path, folder.capacity, folder.available));
+        let directories = report_of(report, node.id).volumes.iter();
+        let rooms = directories
+            .map(|directory| (&*directory.path, directory.capacity, directory.available));
         rooms.eq([("/disk1", 100, 60), ("/disk2", 100, 3)]) && report.namenode_available > 0
     };
     server.until("both are told", is_told).await;

@@ -244,13 +244,13 @@ impl Pair {
 
     fn trash(&mut self, path: &str, recursive: bool) {
         let found = self.world.request(1, trash(path, recursive));
-        let folder = match &found {
+        let directory = match &found {
             Ok(Outcome { kind: Some(Kind::Trash(moved)), .. }) => {
                 moved.path.strip_suffix(path).unwrap().to_owned()
             }
             _ => String::new(),
         };
-        compare(found, self.model.trash(path, recursive, &folder));
+        compare(found, self.model.trash(path, recursive, &directory));
     }
 
     fn create(&mut self, path: &str, mut new: NewFile, expect: Expect) {

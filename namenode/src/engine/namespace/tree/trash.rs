@@ -53,8 +53,8 @@ pub(crate) fn trash(
         return Err(FsError::DirectoryNotEmpty { path: path.as_str().to_owned() }.into());
     }
     refuse_with_snapshots(txn, inode, &path)?;
-    let folder = trash_directory_for(txn, &command.user, &path)?;
-    let target = parse(&format!("{folder}{path}"))?;
+    let directory = trash_directory_for(txn, &command.user, &path)?;
+    let target = parse(&format!("{directory}{path}"))?;
     let mut names = target.components();
     let Some(name) = names.next_back() else { return Err(not_found(&target).into()) };
     let (parent, _) = make_missing_without_acl(txn, &target, names, Permissions::DIRECTORY)?;
@@ -94,25 +94,25 @@ fn trash_directory_for(
     let age = meta::trash_ms(&txn.set)?;
     let Moment { year, month, day, hour, minute, second } = Moment::of(txn.time_ms);
     let mut name = format!("{year:04}-{month:02}-{day:02}T{hour:02}{minute:02}{second:02}Z");
-    if let Some(folder) = children::get(&txn.set, home_id, &name)? {
-        let made_at = inodes::require(&txn.set, folder)?.trash_ms;
-        if made_at == Some(age) && is_free(&txn.set, folder, path)? {
+    if let Some(directory) = children::get(&txn.set, home_id, &name)? {
+        let made_at = inodes::require(&txn.set, directory)?.trash_ms;
+        if made_at == Some(age) && is_free(&txn.set, directory, path)? {
             return Ok(format!("{home}/{name}"));
         }
         // Append the new directory's inode id, which is unique and sorts after earlier ones.
         name = format!("{name}-{:010}", txn.counters.next_inode);
     }
-    let folder = parse(&format!("{home}/{name}"))?;
+    let directory = parse(&format!("{home}/{name}"))?;
     let (id, _) =
-        make_missing_without_acl(txn, &folder, folder.components(), Permissions::PRIVATE)?;
+        make_missing_without_acl(txn, &directory, directory.components(), Permissions::PRIVATE)?;
     let record = inodes::require(&txn.set, id)?;
     inodes::put(&mut txn.set, id, &InodeRecord { trash_ms: Some(age), ..record });
-    Ok(folder.as_str().to_owned())
+    Ok(directory.as_str().to_owned())
 }
 
-/// Whether `path` can be created below `folder`: it does not exist, and none of its ancestors is a deleted entry.
-fn is_free(tables: &dyn Tables, folder: InodeId, path: &FsPath) -> Result<bool, StoreError> {
-    let (mut at, mut names) = (folder, path.components().peekable());
+/// Whether `path` can be created below `directory`: it does not exist, and none of its ancestors is a deleted entry.
+fn is_free(tables: &dyn Tables, directory: InodeId, path: &FsPath) -> Result<bool, StoreError> {
+    let (mut at, mut names) = (directory, path.components().peekable());
     while let Some(name) = names.next() {
         let Some(child) = children::get(tables, at, name)? else { return Ok(true) };
         let record = inodes::require(tables, child)?;
@@ -144,14 +144,14 @@ pub(crate) fn expire(
     let (mut user, mut after) = (command.after_user.clone(), command.after_name.clone());
     while left > 0 {
         if let Some(home) = children::get(&txn.set, trash, &user)? {
-            for (name, folder) in entries_after(&txn.set, home, &after, left)? {
-                let record = inodes::require(&txn.set, folder)?;
+            for (name, directory) in entries_after(&txn.set, home, &after, left)? {
+                let record = inodes::require(&txn.set, directory)?;
                 let is_due = |at: u64| age.saturating_sub(at) >= command.keep_ms;
                 // A directory with snapshots can only have been moved here manually. It stays until its snapshots are
                 // deleted.
-                if record.trash_ms.is_some_and(is_due) && !has_snapshots(txn, folder)? {
+                if record.trash_ms.is_some_and(is_due) && !has_snapshots(txn, directory)? {
                     txn.touch_directory(home)?;
-                    unlink(txn, &Place { parent: home, name: &name }, folder, record)?;
+                    unlink(txn, &Place { parent: home, name: &name }, directory, record)?;
                     outcome.expired += 1;
                 }
                 after = name;

@@ -3,14 +3,14 @@
 use super::{Answer, Model, Refusable, names};
 
 impl Model {
-    /// Moves a deletable path into the trash directory `folder`. The real namespace chose `folder`, so the target never
+    /// Moves a deletable path into the trash `directory`. The real namespace chose it, so the target never
     /// exists.
-    pub(crate) fn trash(&mut self, path: &str, recursive: bool, folder: &str) -> Refusable {
+    pub(crate) fn trash(&mut self, path: &str, recursive: bool, directory: &str) -> Refusable {
         self.clone().delete(path, recursive)?;
-        let target = format!("{folder}{path}");
+        let target = format!("{directory}{path}");
         let above = names(&target);
         self.make_all(&target, &above[..above.len() - 1])?;
-        self.trash.entry(folder.to_owned()).or_insert(self.trash_ms);
+        self.trash.entry(directory.to_owned()).or_insert(self.trash_ms);
         self.rename(path, &target, false)?;
         Ok(Answer::Trashed(target))
     }
@@ -20,11 +20,11 @@ impl Model {
         if self.find("/.trash", &[".trash"]).is_ok() {
             self.trash_ms += passed_ms;
         }
-        for (folder, made_at) in std::mem::take(&mut self.trash) {
+        for (directory, made_at) in std::mem::take(&mut self.trash) {
             if self.trash_ms - made_at < keep_ms {
-                self.trash.insert(folder, made_at);
+                self.trash.insert(directory, made_at);
             } else {
-                self.delete(&folder, true).unwrap();
+                self.delete(&directory, true).unwrap();
             }
         }
     }
