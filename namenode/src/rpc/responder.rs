@@ -7,6 +7,7 @@ use doldam_runtime::Seams;
 use doldam_runtime::planted::{Bug, is_planted};
 use tonic::{Response, Status};
 
+use crate::audit::{AuditLog, AuditedCall};
 use crate::driver::Driver;
 use crate::driver::Ticket;
 use crate::metrics::Metrics;
@@ -83,5 +84,19 @@ impl Responder {
                 Err(refusal.into())
             }
         }
+    }
+
+    /// Like [`answer`](Self::answer), and then ends the call's audit record, if it has one.
+    pub(super) async fn answer_audited<T>(
+        &self,
+        method: Method,
+        begun: Option<(&Arc<AuditLog>, AuditedCall)>,
+        call: impl Future<Output = Result<T, FsError>>,
+    ) -> Result<Response<T>, Status> {
+        let answered = self.answer(method, call).await;
+        if let Some((audit, begun)) = begun {
+            audit.end(begun, answered.as_ref().err());
+        }
+        answered
     }
 }

@@ -268,11 +268,7 @@ service!(
                 sessions::check_change(&request)?;
                 self.security_admin.manage(caller, request.into_inner()).await
             };
-            let answered = self.responder.answer(Method::Manage, answer).await;
-            if let Some((audit, begun)) = begun {
-                audit.end(begun, answered.as_ref().err());
-            }
-            answered
+            self.responder.answer_audited(Method::Manage, begun, answer).await
         }
     }
 );

@@ -119,11 +119,7 @@ macro_rules! calls {
                     let caller = self.callers.of_call(&metadata, &extensions).await?;
                     self.files.change_object(caller, has_token, message).await
                 };
-                let answered = self.responder.answer(method, answer).await;
-                if let Some((audit, begun)) = begun {
-                    audit.end(begun, answered.as_ref().err());
-                }
-                answered
+                self.responder.answer_audited(method, begun, answer).await
             }
 
             async fn change_entry(
@@ -137,11 +133,7 @@ macro_rules! calls {
                 let answer = async {
                     self.files.change_entry(self.callers.of_call(&metadata, &extensions).await?, message).await
                 };
-                let answered = self.responder.answer(method, answer).await;
-                if let Some((audit, begun)) = begun {
-                    audit.end(begun, answered.as_ref().err());
-                }
-                answered
+                self.responder.answer_audited(method, begun, answer).await
             }
 
             $(
