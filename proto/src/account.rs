@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use data_encoding::HEXLOWER;
+
 use crate::limits::{ACCOUNT_BYTES_MAX, NAME_BYTES_MAX};
 
 /// The gRPC metadata key that carries the calling user's name.
@@ -51,7 +53,7 @@ pub fn encode_account(name: &str) -> Cow<'_, str> {
     if is_plain_account(name) {
         return name.into();
     }
-    name.bytes().fold(":".to_owned(), |text, byte| text + &format!("{byte:02x}")).into()
+    format!(":{}", HEXLOWER.encode(name.as_bytes())).into()
 }
 
 /// Decodes and validates a name from gRPC metadata.

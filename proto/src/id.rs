@@ -83,7 +83,7 @@ macro_rules! random_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
+                data_encoding::HEXLOWER.encode_write(&self.0, formatter)
             }
         }
 

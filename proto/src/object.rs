@@ -3,8 +3,9 @@
 //! A *bucket* is a directory, and a *key* is a path below it. A key that ends with a slash names a directory. A key is
 //! never rewritten: one that is not the normal form of a path is invalid.
 
+use data_encoding::HEXLOWER;
+
 use crate::FsError;
-use crate::digest::hex;
 use crate::path::FsPath;
 use crate::wire::{ContentTag, ObjectName, Part};
 
@@ -74,9 +75,9 @@ impl ObjectPath {
 /// MD5, and report corruption.
 pub fn etag(digest: &[u8], tag: Option<&ContentTag>) -> String {
     match tag.filter(|tag| !tag.md5.is_empty()) {
-        Some(ContentTag { md5, parts: 0, .. }) => hex(md5),
-        Some(ContentTag { md5, parts, .. }) => format!("{}-{parts}", hex(md5)),
-        None => hex(&digest[..digest.len().min(ETAG_BYTES)]) + "-1",
+        Some(ContentTag { md5, parts: 0, .. }) => HEXLOWER.encode(md5),
+        Some(ContentTag { md5, parts, .. }) => format!("{}-{parts}", HEXLOWER.encode(md5)),
+        None => HEXLOWER.encode(&digest[..digest.len().min(ETAG_BYTES)]) + "-1",
     }
 }
 

@@ -15,8 +15,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 
 use crate::account::check_account;
 use crate::id::{ClusterId, NodeId};
@@ -159,13 +158,13 @@ impl FromStr for JoinToken {
 fn encode(prefix: &str, parts: &[&[u8]]) -> String {
     let mut bytes = parts.concat();
     bytes.extend_from_slice(&blake3::hash(&bytes).as_bytes()[..4]);
-    format!("{prefix}{}", URL_SAFE_NO_PAD.encode(bytes))
+    format!("{prefix}{}", BASE64URL_NOPAD.encode(&bytes))
 }
 
 fn decode(prefix: &str, text: &str) -> Option<Vec<u8>> {
     let text = text.trim_start_matches('\u{feff}').trim();
     let text = text.strip_prefix(prefix).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
-    let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
     let (content, check) = bytes.split_last_chunk::<4>()?;
     blake3::hash(content).as_bytes().starts_with(check).then(|| content.to_vec())
 }
@@ -178,7 +177,7 @@ pub fn bearer(value: &str) -> Option<&str> {
 
 /// Returns the first twelve hexadecimal digits of a hash, which serve as the id of an access key or a server's key.
 pub fn short_id(hash: &[u8]) -> String {
-    hash.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&hash[..hash.len().min(6)])
 }
 
 impl ServerRole {

@@ -1,9 +1,8 @@
 //! The status page and health checks of a datanode.
 
-use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
 
-use doldam_proto::id::{ClusterId, NodeId};
+use doldam_proto::id::NodeId;
 use doldam_runtime::http::{Health, Pages, Readiness, escape_html};
 use prometheus_client::registry::Registry;
 
@@ -67,7 +66,7 @@ fn health(node: &Node) -> Health {
         .with("node_id", node.membership.node_id().map_or(0, |NodeId(id)| id))
         .with(
             "cluster",
-            node.membership.cluster().map(|ClusterId(id)| hex(&id)).unwrap_or_default(),
+            node.membership.cluster().map(|cluster| cluster.to_string()).unwrap_or_default(),
         )
         .with("address", node.membership.address.as_str())
         .with("connected", connected)
@@ -85,14 +84,6 @@ fn scrubbed(position: &ScrubPosition, now_ms: u64) -> String {
     let verified = size(*pass_bytes);
     let hours = position.oldest_ms(now_ms) / 3_600_000;
     format!("completed passes: {passes}; {state}: {verified}; oldest verification: {hours} h ago")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 /// Formats a size as the web UI does.

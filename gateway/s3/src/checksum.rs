@@ -3,10 +3,9 @@
 use std::hash::Hasher as _;
 
 use axum::http::HeaderMap;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
+use data_encoding::BASE64;
 use doldam_proto::wire::Checksum;
 use md5::{Digest, Md5};
 use ring::digest::{self, Context};
@@ -223,7 +222,7 @@ impl Requested {
 /// Checks that `expected`, which a client sent, is the value of `checksum`.
 pub(crate) fn verify(checksum: &Checksum, parts: u32, expected: &str) -> Result<(), S3Error> {
     let found = value_text(checksum, parts);
-    if expected == found || expected == STANDARD.encode(&checksum.value) {
+    if expected == found || expected == BASE64.encode(&checksum.value) {
         return Ok(());
     }
     Err(Code::BadDigest.because(format!(
@@ -234,7 +233,7 @@ pub(crate) fn verify(checksum: &Checksum, parts: u32, expected: &str) -> Result<
 
 /// Formats a checksum of an object with this many `parts`.
 pub(crate) fn value_text(checksum: &Checksum, parts: u32) -> String {
-    let value = STANDARD.encode(&checksum.value);
+    let value = BASE64.encode(&checksum.value);
     if checksum.composite { format!("{value}-{parts}") } else { value }
 }
 

@@ -2,9 +2,8 @@
 
 use axum::body::Body;
 use axum::http::request::Parts;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use data_encoding::BASE64;
 use doldam_proto::wire::ObjectStatus;
 
 use crate::auth::credentials::Credentials;
@@ -115,7 +114,7 @@ fn read_rules(bytes: &[u8]) {
         _ = lifecycle::document(&rules);
     }
     let fields = Fields::from([("key".to_owned(), "d/k".to_owned())]);
-    _ = form::policy::check(&STANDARD.encode(bytes), &fields, 0, true);
+    _ = form::policy::check(&BASE64.encode(bytes), &fields, 0, true);
     let text = String::from_utf8_lossy(bytes);
     _ = sts::policy::grants(&text, "/");
     _ = Scope::of_token(&text, 0);

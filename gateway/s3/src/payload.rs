@@ -11,10 +11,8 @@ use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, BodyDataStream, HttpBody as _};
 use axum::http::HeaderMap;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use data_encoding::HEXLOWER_PERMISSIVE;
+use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use doldam_proto::wire::ContentTag;
 use futures::{StreamExt, stream};
 use ring::digest::{Context, SHA256};
@@ -85,7 +83,7 @@ impl Expected {
             expected.length = decoded_length;
         }
         if let Some(md5) = text(headers, "content-md5")? {
-            let md5 = STANDARD.decode(md5).ok().filter(|md5| md5.len() == 16);
+            let md5 = BASE64.decode(md5.as_bytes()).ok().filter(|md5| md5.len() == 16);
             expected.md5 = Some(md5.ok_or_else(|| {
                 Code::InvalidDigest.because("Content-MD5 must be 16 bytes in Base64")
             })?);

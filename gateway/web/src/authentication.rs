@@ -9,9 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use data_encoding::BASE64;
 use doldam_client::{Client, Credentials};
 use doldam_proto::account::NOBODY;
 use doldam_proto::security::{AccessKey, Secret, bearer};
@@ -105,7 +104,7 @@ fn secret_of(header: &HeaderValue) -> String {
     let password = || {
         let (_, encoded) =
             value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-        let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+        let decoded = String::from_utf8(BASE64.decode(encoded.trim().as_bytes()).ok()?).ok()?;
         Some(decoded.split_once(':')?.1.to_owned())
     };
     bearer(value).map(str::to_owned).or_else(password).unwrap_or_default()

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::request::Parts;
+use data_encoding::HEXLOWER;
 use doldam_client::{Client, ClientError, FileStatus};
 use doldam_proto::wire::ListUploadsRequest;
 use futures::TryStreamExt;
@@ -112,7 +113,7 @@ pub(crate) async fn uploads(
                 let path = format!("{}/{}", upload.bucket, upload.key);
                 let entry = Unfinished {
                     path: path.clone(),
-                    id: upload.upload_id.iter().map(|byte| format!("{byte:02x}")).collect(),
+                    id: HEXLOWER.encode(&upload.upload_id),
                     owner: upload.owner,
                     created_ms: upload.created_ms,
                     bytes: upload.stored_bytes,

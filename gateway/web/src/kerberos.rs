@@ -13,8 +13,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use doldam_client::{Client, ClientError, Credentials, FsError};
 use doldam_proto::security::{AccessKey, Secret};
 use doldam_proto::wire::{KerberosSignInRequest, KerberosSignInResponse};
@@ -277,7 +276,7 @@ impl Web {
         if is_session {
             refuse_parameters(request)?;
         }
-        let token = STANDARD.decode(ticket).map_err(|_| {
+        let token = BASE64.decode(ticket.as_bytes()).map_err(|_| {
             unauthorized("the Kerberos ticket is not valid Base64").with_next_step(SEND_A_TICKET)
         })?;
         let call = KerberosSignInRequest { token: token.into(), is_session, ..Default::default() };
@@ -286,7 +285,7 @@ impl Web {
             return Err(unauthorized("this cluster does not allow Kerberos logins"));
         }
         if !response.reply.is_empty() {
-            let reply = format!("{SCHEME} {}", STANDARD.encode(&response.reply));
+            let reply = format!("{SCHEME} {}", BASE64.encode(&response.reply));
             ResponseHeaders::set(request, header::WWW_AUTHENTICATE, &reply);
         }
         Ok(Some(response))

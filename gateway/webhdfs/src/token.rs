@@ -2,8 +2,7 @@
 
 use axum::http::request::Parts;
 use axum::response::Response;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::BASE64URL_NOPAD;
 use doldam_hadoop::delegation::{self, Scheme};
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
@@ -17,12 +16,12 @@ use crate::json::{empty, respond};
 use crate::parameters::Parameters;
 
 pub(crate) fn from_url(text: &str) -> Option<Vec<u8>> {
-    URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
+    BASE64URL_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok()
 }
 
 /// Returns the `delegation` parameter that carries `key`.
 pub(crate) fn for_url(key: &AccessKey) -> String {
-    URL_SAFE_NO_PAD.encode(delegation::token(key, Scheme::Swebhdfs, "", 0))
+    BASE64URL_NOPAD.encode(&delegation::token(key, Scheme::Swebhdfs, "", 0))
 }
 
 /// Whether `request` names an operation on tokens. A read-only server allows them, because jobs that read need them.
@@ -54,7 +53,7 @@ pub(crate) async fn get(call: &Call<'_>) -> Result<Value, Error> {
         kind.clone_into(&mut token.kind);
     }
     call.parameters.text("service").unwrap_or_default().clone_into(&mut token.service);
-    Ok(json!({"Token": {"urlString": URL_SAFE_NO_PAD.encode(delegation::encode(&token))}}))
+    Ok(json!({"Token": {"urlString": BASE64URL_NOPAD.encode(&delegation::encode(&token))}}))
 }
 
 pub(crate) async fn renew(call: &Call<'_>, op: &str) -> Result<Response, Error> {

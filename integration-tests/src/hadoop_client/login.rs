@@ -1,8 +1,7 @@
 //! The client's side of the logins to a namenode and to a datanode.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
+use data_encoding::BASE64;
 use doldam_hadoop::digest::{Quality, Response, Session, Side};
 use doldam_hadoop::exception::Exception;
 use doldam_hadoop::handshake::{AES_CTR, Keystream, MAGIC};
@@ -85,7 +84,7 @@ fn respond_with(
 
 /// Returns the second message of a handshake with a datanode, and the session that it leads to.
 pub fn request(challenge: &[u8], key: &Key) -> (wire::Handshake, Session) {
-    let user = format!("{} {} {}", key.key_id, key.pool_id, STANDARD.encode(&key.nonce));
+    let user = format!("{} {} {}", key.key_id, key.pool_id, BASE64.encode(&key.nonce));
     let (response, session) = respond(challenge, &user, &key.secret);
     let ciphers = vec![Cipher { suite: AES_CTR, ..Cipher::default() }];
     (wire::Handshake { payload: Some(response), ciphers, ..wire::Handshake::default() }, session)
@@ -139,7 +138,7 @@ pub(super) async fn with_token(
     let methods = negotiate(connection).await?;
     let challenge = methods.first().ok_or_else(|| violation("method"))?.challenge();
     let (response, session) =
-        respond_with(challenge, &STANDARD.encode(&token.identifier), &token.password, quality);
+        respond_with(challenge, &BASE64.encode(&token.identifier), &token.password, quality);
     connection.send(&encode::sasl(State::Initiate, Some(response))).await?;
     if receive_sasl(connection).await?.token != Some(session.confirmation()) {
         return Err(violation("confirmation"));

@@ -1,8 +1,7 @@
 //! Fuzzes the logins of Hadoop clients, and the decryption of their calls.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
+use data_encoding::BASE64;
 use doldam_hadoop::digest::{self, Nonce, Response, Session, Side};
 use doldam_hadoop::handshake::{self, Request};
 use doldam_hadoop::transfer::decode_message;
@@ -57,7 +56,7 @@ pub fn hadoop_login(bytes: &[u8]) {
 }
 
 fn logged_in() -> (Bytes, Session) {
-    login::respond(&digest::challenge(&NONCE), &STANDARD.encode(identifier()), PASSWORD)
+    login::respond(&digest::challenge(&NONCE), &BASE64.encode(&identifier()), PASSWORD)
 }
 
 pub(super) fn hadoop_login_seeds() -> Vec<Vec<u8>> {

@@ -7,9 +7,8 @@ mod layer;
 #[cfg(test)]
 mod tests;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use data_encoding::{BASE64, HEXLOWER};
 use md5::{Digest, Md5};
 
 pub use self::layer::{Layer, Side};
@@ -57,7 +56,7 @@ pub fn challenge(nonce: &Nonce) -> Bytes {
 
 /// Returns the first message of a server that lets the client choose among `offered`.
 pub fn challenge_offering(nonce: &Nonce, offered: &[Quality]) -> Bytes {
-    let nonce = STANDARD.encode(nonce);
+    let nonce = BASE64.encode(nonce);
     let offered = offered.iter().map(|it| it.directive()).collect::<Vec<_>>().join(",");
     format!(
         r#"realm="{REALM}",nonce="{nonce}",qop="{offered}",charset=utf-8,cipher="{CIPHER}",algorithm=md5-sess"#
@@ -134,7 +133,7 @@ impl Response {
 
     /// Returns the identifier of the token that a client of Hadoop RPC names.
     pub fn token_identifier(&self) -> Option<Vec<u8>> {
-        STANDARD.decode(&self.user).ok()
+        BASE64.decode(self.user.as_bytes()).ok()
     }
 
     /// Returns the session if this responds to the challenge with `nonce`, and proves `password`.
@@ -143,14 +142,14 @@ impl Response {
         // `blake3::Hash` compares in constant time.
         let is_proven =
             blake3::hash(session.proof().as_bytes()) == blake3::hash(self.proof.as_bytes());
-        (is_proven && self.nonce == STANDARD.encode(nonce)).then_some(session)
+        (is_proven && self.nonce == BASE64.encode(nonce)).then_some(session)
     }
 
     /// Returns the session that follows from `password`, without checking the proof. As in Hadoop, the digest covers
     /// the password's Base64 form.
     pub fn session(&self, password: &[u8]) -> Session {
         let Self { user, nonce, client_nonce, uri, acting_as, .. } = self;
-        let secret = Md5::digest(format!("{user}:{REALM}:{}", STANDARD.encode(password)));
+        let secret = Md5::digest(format!("{user}:{REALM}:{}", BASE64.encode(password)));
         let acting_as = acting_as.as_ref().map(|name| format!(":{name}")).unwrap_or_default();
         let key = Md5::new()
             .chain_update(secret)
@@ -221,11 +220,11 @@ impl Session {
 
     fn digest(&self, method: &str) -> String {
         let suffix = if self.has_layer() { ":00000000000000000000000000000000" } else { "" };
-        let request = hex(&Md5::digest(format!("{method}:{}{suffix}", self.uri)));
-        hex(&Md5::digest(format!("{}:{}:{request}", hex(&self.key), self.exchange)))
+        let request = HEXLOWER.encode(&Md5::digest(format!("{method}:{}{suffix}", self.uri)));
+        HEXLOWER.encode(&Md5::digest(format!(
+            "{}:{}:{request}",
+            HEXLOWER.encode(&self.key),
+            self.exchange
+        )))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    data_encoding::HEXLOWER.encode(bytes)
 }

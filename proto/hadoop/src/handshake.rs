@@ -8,10 +8,9 @@
 //! 3. The client [requests](Request) a login, with the secret as its password.
 //! 4. The datanode confirms it, and sends a key for each direction. All further bytes are encrypted with AES-CTR.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ctr::cipher::{KeyIvInit, StreamCipher};
+use data_encoding::BASE64;
 use doldam_proto::wire::{BlockKey, DatanodeLogin};
 use prost::Message;
 
@@ -103,7 +102,7 @@ impl Request {
         }
         let parts: Vec<&str> = response.user.splitn(4, ' ').collect();
         let named = match parts[..] {
-            [key_id, _pool, nonce] => key_id.parse().ok().zip(STANDARD.decode(nonce).ok()),
+            [key_id, _pool, nonce] => key_id.parse().ok().zip(BASE64.decode(nonce.as_bytes()).ok()),
             _ => None,
         };
         let (key_id, login) =

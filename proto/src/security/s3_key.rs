@@ -6,14 +6,12 @@
 //! *Temporary* credentials have the same ID, and a session token that states their scope. Their secret is also a MAC of
 //! that token, so it is useless with another token or without one.
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER, HEXLOWER_PERMISSIVE};
 use prost::Message;
 
 use super::Secret;
 use super::derived_key::KEY_ID_BYTES;
 use crate::account::check_account;
-use crate::digest::{bytes_from_hex, hex};
 use crate::wire::S3Scope;
 
 /// The maximum length of a session token.
@@ -40,9 +38,7 @@ impl S3KeyId {
 
     /// Reads an access key ID. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
-        let pairs = text.strip_prefix(PREFIX)?.as_bytes().chunks(2);
-        let byte = |pair| bytes_from_hex(str::from_utf8(pair).ok()?).map(|[byte]| byte);
-        let bytes: Vec<u8> = pairs.map(byte).collect::<Option<_>>()?;
+        let bytes = HEXLOWER_PERMISSIVE.decode(text.strip_prefix(PREFIX)?.as_bytes()).ok()?;
         let (key_id, user) = bytes.split_first_chunk()?;
         let user = str::from_utf8(user).ok().filter(|user| check_account(user).is_ok())?;
         Some(Self::new(user.to_owned(), *key_id))
@@ -50,14 +46,19 @@ impl S3KeyId {
 
     /// Returns the access key ID, which has only capital letters and digits.
     pub fn text(&self) -> String {
-        format!("{PREFIX}{}{}", hex(&self.key_id), hex(self.user.as_bytes())).to_ascii_uppercase()
+        format!(
+            "{PREFIX}{}{}",
+            HEXLOWER.encode(&self.key_id),
+            HEXLOWER.encode(self.user.as_bytes())
+        )
+        .to_ascii_uppercase()
     }
 
     /// Returns the secret access key. `key_hash` is the stored hash of the access key.
     pub fn secret(&self, credential_key: &Secret, key_hash: &[u8]) -> String {
         let mut hasher = blake3::Hasher::new_keyed(&credential_key.0);
         hasher.update(b"s3 secret 1").update(key_hash).update(self.user.as_bytes());
-        hex(&hasher.finalize().as_bytes()[..SECRET_BYTES])
+        HEXLOWER.encode(&hasher.finalize().as_bytes()[..SECRET_BYTES])
     }
 
     /// Returns the secret access key that goes with a session `token`.
@@ -70,19 +71,19 @@ impl S3KeyId {
         let mut hasher = blake3::Hasher::new_keyed(&credential_key.0);
         hasher.update(b"s3 temporary secret 1").update(key_hash);
         hasher.update(blake3::hash(token.as_bytes()).as_bytes()).update(self.user.as_bytes());
-        hex(&hasher.finalize().as_bytes()[..SECRET_BYTES])
+        HEXLOWER.encode(&hasher.finalize().as_bytes()[..SECRET_BYTES])
     }
 }
 
 /// Returns the session token that states `scope`.
 pub fn token_of(scope: &S3Scope) -> String {
-    URL_SAFE_NO_PAD.encode(scope.encode_to_vec())
+    BASE64URL_NOPAD.encode(&scope.encode_to_vec())
 }
 
 /// Reads a session token. It is unverified until a signature proves its secret.
 pub fn scope_of(token: &str) -> Option<S3Scope> {
-    let bytes =
-        URL_SAFE_NO_PAD.decode(Some(token).filter(|it| it.len() <= TOKEN_BYTES_MAX)?).ok()?;
+    let token = Some(token).filter(|token| token.len() <= TOKEN_BYTES_MAX)?;
+    let bytes = BASE64URL_NOPAD.decode(token.as_bytes()).ok()?;
     S3Scope::decode(&bytes[..]).ok().filter(|scope| scope.expires_ms != 0)
 }
 

@@ -1,10 +1,8 @@
 //! Reads the access key ID and the signature of a request, from its `Authorization` header or its URL.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, NaiveDateTime};
-use data_encoding::HEXLOWER_PERMISSIVE;
+use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use doldam_runtime::security::signature::{ALGORITHM, LIFETIME_MAX, SKEW_MAX, timestamp};
 
 use crate::error::{Code, S3Error, not_implemented};
@@ -144,7 +142,7 @@ impl Credentials {
             return Err(Code::AccessDenied
                 .because("a presigned URL needs AWSAccessKeyId, Signature and Expires"));
         };
-        let signature = STANDARD.decode(signature).unwrap_or_default();
+        let signature = BASE64.decode(signature.as_bytes()).unwrap_or_default();
         Ok(Self {
             access_key_id: id.to_owned(),
             signature,
@@ -168,7 +166,7 @@ impl Credentials {
             Self::four(short("x-amz-credential")?, short("x-amz-signature")?, ("", signed_ms, None))
                 .map_err(invalid)?
         } else if field("awsaccesskeyid").or(field("policy")).is_some() {
-            let signature = STANDARD.decode(short("signature")?).unwrap_or_default();
+            let signature = BASE64.decode(short("signature")?.as_bytes()).unwrap_or_default();
             Self {
                 access_key_id: short("awsaccesskeyid")?.to_owned(),
                 signature,

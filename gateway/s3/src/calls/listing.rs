@@ -2,8 +2,7 @@
 
 use std::borrow::Cow;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::BASE64URL_NOPAD;
 use doldam_proto::limits::LIST_ENTRIES_MAX;
 use doldam_proto::wire::{ListKeysRequest, ListKeysResponse, ObjectName, ObjectStatus};
 
@@ -73,8 +72,10 @@ impl Call<'_> {
         match operation {
             Operation::ListObjectsV2 => {
                 document.field("KeyCount", entries.len()).optional("ContinuationToken", token);
-                document
-                    .optional("NextContinuationToken", next.map(|key| URL_SAFE_NO_PAD.encode(key)));
+                document.optional(
+                    "NextContinuationToken",
+                    next.map(|key| BASE64URL_NOPAD.encode(key.as_bytes())),
+                );
                 document.optional(
                     "StartAfter",
                     self.query.get("start-after").map(|key| listing.shown(key)),
@@ -124,8 +125,10 @@ impl Call<'_> {
             self.query.get("continuation-token").filter(|token| !token.is_empty()),
         ) {
             (Operation::ListObjectsV2, Some(token)) => {
-                let key =
-                    URL_SAFE_NO_PAD.decode(token).ok().and_then(|key| String::from_utf8(key).ok());
+                let key = BASE64URL_NOPAD
+                    .decode(token.as_bytes())
+                    .ok()
+                    .and_then(|key| String::from_utf8(key).ok());
                 return key
                     .ok_or_else(|| Code::InvalidArgument.because("invalid continuation-token"));
             }

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use chrono::NaiveDateTime;
+use data_encoding::BASE64;
 use doldam_runtime::security::signature::{LIFETIME_MAX, SKEW_MAX};
 use serde::Deserialize;
 use serde_json::Value;
@@ -39,8 +38,9 @@ pub(crate) fn check(
     now_ms: u64,
     is_open: bool,
 ) -> Result<RangeInclusive<u64>, S3Error> {
-    let json =
-        STANDARD.decode(encoded.split_ascii_whitespace().collect::<String>()).map_err(invalid)?;
+    let json = BASE64
+        .decode(encoded.split_ascii_whitespace().collect::<String>().as_bytes())
+        .map_err(invalid)?;
     let Policy { expiration, conditions } = serde_json::from_slice(&json).map_err(invalid)?;
     let expires = NaiveDateTime::parse_from_str(&expiration, "%Y-%m-%dT%H:%M:%S%.fZ");
     let expires = expires
@@ -119,7 +119,8 @@ mod tests {
             format!(r#"{{"expiration": "1970-01-11T00:00:00Z", "conditions": [{conditions}]}}"#);
         let (name, value) = field.split_once('=').unwrap();
         let fields = Fields::from([(name.to_owned(), value.to_owned())]);
-        check(&STANDARD.encode(json), &fields, day * DAY_MS, false).map_err(|error| error.code)
+        check(&BASE64.encode(json.as_bytes()), &fields, day * DAY_MS, false)
+            .map_err(|error| error.code)
     }
 
     #[test]

@@ -7,19 +7,11 @@
 use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, StatusCode};
-use base64::Engine as _;
-use base64::alphabet::STANDARD;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use data_encoding::{BASE64, BASE64_NOPAD};
 use md5::Md5;
 use sha2::{Digest as _, Sha256, Sha512};
 
 use crate::error::HttpError;
-
-/// A Base64 engine that accepts missing padding, as RFC 9651, section 4.2.7, asks of parsers.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 const HEADERS: [(&str, Syntax); 4] = [
     ("Repr-Digest", Syntax::Dictionary),
@@ -232,7 +224,9 @@ fn parse(header: &'static str, syntax: Syntax, line: &str) -> Option<Vec<Stated>
         }
         let known = Algorithm::ALL.into_iter().find(|it| it.name().eq_ignore_ascii_case(name));
         let Some(algorithm) = known else { continue };
-        let digest = BASE64.decode(encoded).ok().filter(|it| it.len() == algorithm.digest_bytes());
+        // RFC 9651, section 4.2.7, asks parsers to accept missing padding.
+        let digest = BASE64_NOPAD.decode(encoded.trim_end_matches('=').as_bytes());
+        let digest = digest.ok().filter(|digest| digest.len() == algorithm.digest_bytes());
         stated.push(Stated { header, algorithm, digest: digest? });
     }
     Some(stated)

@@ -9,8 +9,7 @@ use std::ops::Range;
 use axum::Json;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
+use data_encoding::BASE64;
 use doldam_client::{ClientError, FileReader, FileStatus, FsError};
 use futures::TryStreamExt;
 use serde::Deserialize;
@@ -179,7 +178,7 @@ fn tag(status: &FileStatus) -> String {
 fn describe(response: &mut Response, status: &FileStatus, tag: &str) {
     set(response, header::ETAG, tag);
     if let Some(digest) = status.digest {
-        set(response, REPR_DIGEST, &format!("blake3=:{}:", BASE64_STANDARD.encode(digest.0)));
+        set(response, REPR_DIGEST, &format!("blake3=:{}:", BASE64.encode(&digest.0)));
     }
     if let Some(modified) = Validators::from(status).modified {
         set(response, header::LAST_MODIFIED, &httpdate::fmt_http_date(modified));

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::BASE64URL_NOPAD;
 use doldam_client::{Client, ClientError};
 use doldam_proto::account::check_account;
 use doldam_proto::security::{AccessKey, SESSION_LIFETIME, Secret};
@@ -84,7 +83,7 @@ pub(super) fn key_of(value: &str) -> Option<AccessKey> {
     if let Some(key) = value.strip_prefix(KERBEROS_PREFIX) {
         return key.parse().ok();
     }
-    let cookie = URL_SAFE_NO_PAD.decode(value.strip_prefix(COOKIE_PREFIX)?).ok()?;
+    let cookie = BASE64URL_NOPAD.decode(value.strip_prefix(COOKIE_PREFIX)?.as_bytes()).ok()?;
     let (_random, user) = cookie.split_first_chunk::<32>()?;
     let user = str::from_utf8(user).ok().filter(|user| check_account(user).is_ok())?;
     Some(AccessKey { user: user.to_owned(), secret: secret_of(&cookie) })
@@ -99,7 +98,7 @@ pub(super) async fn start(client: &Client, user: &str) -> Result<Option<String>,
     let stored = timeout(LEADER_TIMEOUT, client.start_session(&secret)).await;
     let cause = match stored {
         Ok(Ok(())) => {
-            return Ok(Some(format!("{COOKIE_PREFIX}{}", URL_SAFE_NO_PAD.encode(cookie))));
+            return Ok(Some(format!("{COOKIE_PREFIX}{}", BASE64URL_NOPAD.encode(&cookie))));
         }
         // A token may log in, but a stored session would have the rights of its access key.
         Ok(Err(ClientError::Unauthenticated { why }))

@@ -1,7 +1,6 @@
 //! Tests the security findings of `doldam doctor`.
 
-use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use data_encoding::{BASE64, BASE64URL_NOPAD};
 use doldam_hadoop::delegation::{self, Scheme};
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::network::Network;
@@ -71,7 +70,7 @@ async fn an_access_key_in_an_old_token_works_and_gets_a_warning_until_it_is_revo
         cluster.namenodes[0].http.as_ref().unwrap()
     );
     let list = |key| {
-        let token = URL_SAFE_NO_PAD.encode(delegation::token(key, Scheme::Swebhdfs, "", 0));
+        let token = BASE64URL_NOPAD.encode(&delegation::token(key, Scheme::Swebhdfs, "", 0));
         curl(&cluster, &[&format!("{url}&delegation={token}")]).0
     };
     let derived = ann.derive_key(DEADLINE).await.unwrap().key;
@@ -95,7 +94,7 @@ async fn an_expired_https_certificate_of_a_gateway_gets_a_warning_and_a_metric()
     let key = rcgen::KeyPair::generate().unwrap();
     let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     let pem = |kind: &str, der: &[u8]| {
-        format!("-----BEGIN {kind}-----\n{}\n-----END {kind}-----\n", STANDARD.encode(der))
+        format!("-----BEGIN {kind}-----\n{}\n-----END {kind}-----\n", BASE64.encode(der))
     };
     // Only the second certificate of the chain has expired.
     let leaf = pem("CERTIFICATE", parameters.self_signed(&key).unwrap().der());

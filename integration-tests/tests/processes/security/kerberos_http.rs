@@ -7,8 +7,7 @@ use std::fs;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::SystemTime;
 
-use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use data_encoding::{BASE64, BASE64URL_NOPAD};
 use doldam_client::Credentials;
 use doldam_hadoop::delegation;
 use doldam_integration_tests::cluster::Cluster;
@@ -51,7 +50,7 @@ fn ticket(name: &str) -> Ticket {
 }
 
 fn header_of(ticket: &Ticket) -> String {
-    format!("Authorization: Negotiate {}", STANDARD.encode(ticket.spnego()))
+    format!("Authorization: Negotiate {}", BASE64.encode(&ticket.spnego()))
 }
 
 /// Returns a header with a new ticket of `name`.
@@ -127,7 +126,8 @@ impl Login {
             Self::DelegationToken => get_token(cluster, name, ""),
             Self::Proxy => get_token(cluster, "hive", &format!("doas={name}")),
         };
-        let key = delegation::access_key(&URL_SAFE_NO_PAD.decode(token).unwrap()).unwrap();
+        let key =
+            delegation::access_key(&BASE64URL_NOPAD.decode(token.as_bytes()).unwrap()).unwrap();
         Credentials { key, ..cluster.own_credentials().unwrap() }
     }
 }

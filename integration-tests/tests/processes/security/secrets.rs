@@ -8,8 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use doldam_client::security::{JoinToken, ServerRole};
 use doldam_client::{Client, Credentials};
 use doldam_datanode::DatanodeConfig;
@@ -119,10 +118,14 @@ async fn three_publishers_agree_and_follow_rotations() {
     let keys = count_keys(&cluster.client_with(first.clone()).await.unwrap()).await;
     assert_eq!(keys, 2, "only the founder's key and the published one remain");
     let key_file = cluster.namenodes[0].dir.join("security/cluster.key");
-    let cluster_key = STANDARD.encode(fs::read(&key_file).unwrap());
-    for secret in
-        ["doldam-key-", "doldam-join-", ACCOUNT_TOKEN, &cluster_key, &STANDARD.encode(text)]
-    {
+    let cluster_key = BASE64.encode(&fs::read(&key_file).unwrap());
+    for secret in [
+        "doldam-key-",
+        "doldam-join-",
+        ACCOUNT_TOKEN,
+        &cluster_key,
+        &BASE64.encode(text.as_bytes()),
+    ] {
         assert!(publishers.iter().all(|it| !it.log().contains(secret)), "{secret} was logged");
     }
 

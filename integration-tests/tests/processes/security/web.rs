@@ -3,8 +3,7 @@
 
 use std::fs;
 
-use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use data_encoding::{BASE64, BASE64URL_NOPAD};
 use doldam_client::Credentials;
 use doldam_client::security::UserChange;
 use doldam_hadoop::delegation::{self, Scheme};
@@ -21,7 +20,7 @@ async fn uploads_and_downloads_act_as_the_owner_of_the_key() {
     let admin = cluster.client().await;
     let users = [add_user(&cluster, "ann").await, add_user(&cluster, "bob").await];
     let token = |index: usize| {
-        URL_SAFE_NO_PAD.encode(delegation::token(&users[index].0.key, Scheme::Swebhdfs, "", 0))
+        BASE64URL_NOPAD.encode(&delegation::token(&users[index].0.key, Scheme::Swebhdfs, "", 0))
     };
     let send = |index: usize, method: &str, path: &str| {
         let (header, url) = (bearer(&users[index].0.key.expose()), format!("{server}{path}"));
@@ -116,7 +115,7 @@ async fn an_operators_certificate_is_served_and_reloaded() {
     let issue = |copy: &str| {
         let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let pem = |kind: &str, der: &[u8]| {
-            let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
+            let lines: Vec<String> = der.chunks(48).map(|line| BASE64.encode(line)).collect();
             format!("-----BEGIN {kind}-----\n{}\n-----END {kind}-----\n", lines.join("\n"))
         };
         fs::write(file("key.pem"), pem("PRIVATE KEY", &issued.signing_key.serialize_der()))

@@ -3,6 +3,7 @@
 //! YARN acts on the class of a refusal. `InvalidToken` means that the token is permanently gone, so only a confirmed
 //! leader reports it. A caller who may not do something gets `AccessControlException`.
 
+use data_encoding::HEXLOWER;
 use doldam_hadoop::delegation::{self, Details, Scheme};
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
@@ -79,7 +80,7 @@ impl Invocation<'_> {
     }
 
     fn note_subject(&self, claim: &Claim) {
-        let id = claim.key_id.iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = HEXLOWER.encode(&claim.key_id);
         self.subject.get_or_init(|| vec![claim.user.clone(), id]);
     }
 }

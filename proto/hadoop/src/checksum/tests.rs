@@ -1,5 +1,7 @@
 //! Tests the checksums against published check values and the values that HDFS 2.7.3 reports.
 
+use data_encoding::HEXLOWER;
+
 use super::*;
 
 fn checksum(kind: ChecksumType, chunk_bytes: u32) -> PacketChecksum {
@@ -8,10 +10,6 @@ fn checksum(kind: ChecksumType, chunk_bytes: u32) -> PacketChecksum {
 
 fn sample(length: usize) -> Vec<u8> {
     (0..251).cycle().take(length).collect()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[test]
@@ -29,7 +27,7 @@ fn each_type_accepts_only_its_own_check_value() {
 fn every_chunk_needs_exactly_one_correct_crc() {
     let (data, mut crcs) = (sample(1300), BytesMut::new());
     put_crcs(&data, &mut crcs);
-    assert_eq!(hex(&crcs), "309c86813388a598da0dcdd9");
+    assert_eq!(HEXLOWER.encode(&crcs), "309c86813388a598da0dcdd9");
     let crc32c = checksum(ChecksumType::Crc32c, 512);
     assert!(crc32c.matches(&crcs, &data) && crc32c.matches(&[], &[]));
     assert!(!crc32c.matches(&crcs[..8], &data) && !crc32c.matches(&crcs[..11], &data));
@@ -58,7 +56,7 @@ fn block_checksums_do_not_depend_on_how_the_bytes_arrive() {
         for piece in [1, 7, 511, 512, 513, 2000] {
             let finish = |mut checksum: BlockChecksum| {
                 sample(length).chunks(piece).for_each(|bytes| checksum.update(bytes));
-                hex(&checksum.finish())
+                HEXLOWER.encode(&checksum.finish())
             };
             assert_eq!(finish(BlockChecksum::md5_of_crcs()), md5, "{length} by {piece}");
             assert_eq!(finish(BlockChecksum::composite()), composite, "{length} by {piece}");

@@ -7,7 +7,7 @@ const NONCE: Nonce = [7; 16];
 fn response(password: &[u8]) -> Response {
     let unproven = Response {
         user: "a\"b".to_owned(),
-        nonce: STANDARD.encode(NONCE),
+        nonce: BASE64.encode(&NONCE),
         client_nonce: "c,d".to_owned(),
         uri: "/default".to_owned(),
         ..Response::default()

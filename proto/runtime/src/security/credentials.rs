@@ -8,9 +8,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use data_encoding::BASE64;
 use doldam_proto::id::ClusterId;
 use doldam_proto::security::{AccessKey, has_secret};
 use rustls::pki_types::CertificateDer;
@@ -97,7 +96,7 @@ impl Credentials {
         for root in &self.roots {
             text.push_str("-----BEGIN CERTIFICATE-----\n");
             for line in root.chunks(48) {
-                _ = writeln!(text, "{}", STANDARD.encode(line)); // Writing to a string cannot fail.
+                _ = writeln!(text, "{}", BASE64.encode(line)); // Writing to a string cannot fail.
             }
             text.push_str("-----END CERTIFICATE-----\n");
         }

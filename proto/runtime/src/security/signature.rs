@@ -116,7 +116,6 @@ pub fn verify_form(
     signature: &[u8],
     now_ms: u64,
 ) -> Verdict {
-    use base64::Engine;
     let is_genuine = if scope.is_empty() {
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
         hmac::verify(&key, policy, signature).is_ok()
@@ -126,7 +125,7 @@ pub fn verify_form(
     let expiration = || {
         let joined: Vec<u8> =
             policy.iter().copied().filter(|it| !it.is_ascii_whitespace()).collect();
-        let json = base64::engine::general_purpose::STANDARD.decode(joined).ok()?;
+        let json = data_encoding::BASE64.decode(&joined).ok()?;
         let policy: serde_json::Value = serde_json::from_slice(&json).ok()?;
         Some(policy.get("expiration")?.as_str()?.replace(['-', ':'], ""))
     };
@@ -154,9 +153,8 @@ mod tests {
     #[cfg(feature = "server")]
     #[test]
     fn a_form_is_accepted_only_within_seven_days_before_its_expiration() {
-        use base64::Engine;
         let json = r#"{"expiration": "1970-01-11T00:00:00.000Z"}"#;
-        let policy = base64::engine::general_purpose::STANDARD.encode(json).into_bytes();
+        let policy = data_encoding::BASE64.encode(json.as_bytes()).into_bytes();
         let scope = "19700104/us-east-1/s3/aws4_request";
         let legacy = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, b"secret");
         for (scope, signature) in [

@@ -1,7 +1,6 @@
 //! Tests the cookie, the redirects, `doas` and the delegation tokens of WebHDFS.
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::BASE64URL_NOPAD;
 use doldam_hadoop::delegation;
 
 use super::{get_token, negotiate, parse, run, send, start_kerberized};
@@ -71,7 +70,7 @@ async fn the_renewer_renews_and_cancels_a_token_even_on_a_read_only_gateway() {
     send(&cluster, &with_token, &[]).is(403, prefix).is(403, "$InvalidToken: the Kerberos");
 
     let for_rpc = get_token(&cluster, "ann", "kind=HDFS_DELEGATION_TOKEN&service=nn:1");
-    let decoded = delegation::decode(&URL_SAFE_NO_PAD.decode(&for_rpc).unwrap()).unwrap();
+    let decoded = delegation::decode(&BASE64URL_NOPAD.decode(for_rpc.as_bytes()).unwrap()).unwrap();
     assert_eq!((decoded.password.len(), &*decoded.service), (32, "nn:1"));
     put("RENEWDELEGATIONTOKEN", &for_rpc, "ann").is(200, "long");
     let key = bearer(&cluster.own_credentials().unwrap().key.expose());

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::BASE64URL_NOPAD;
 use doldam_client::Credentials;
 use doldam_hadoop::delegation::{self, FILE_HEADER};
 use doldam_hadoop::exception::class;
@@ -101,7 +100,7 @@ async fn earlier_keys_and_tokens_work_after_an_upgrade_and_beside_kerberos() {
         ["access_key_id", "secret_access_key"].map(|name| s3[name].as_str().unwrap());
     let [token, revoked, web] =
         ["ann-conf/token", "bob-conf/token", "web-token"].map(|name| first_token(dir.join(name)));
-    let web = URL_SAFE_NO_PAD.encode(delegation::encode(&web));
+    let web = BASE64URL_NOPAD.encode(&delegation::encode(&web));
     let http = cluster.namenodes[0].http.as_ref().unwrap();
 
     let check = async || {

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use doldam_runtime::net::{BoxStream, Net, RealNet};
 use doldam_runtime::security::HttpsCertificate;
 use doldam_runtime::tasks::spawn_detached;
@@ -46,7 +45,7 @@ pub(super) struct MockApi {
 }
 
 fn pem(kind: &str, der: &[u8]) -> Vec<u8> {
-    format!("-----BEGIN {kind}-----\n{}\n-----END {kind}-----\n", STANDARD.encode(der)).into_bytes()
+    format!("-----BEGIN {kind}-----\n{}\n-----END {kind}-----\n", BASE64.encode(der)).into_bytes()
 }
 
 impl MockApi {
@@ -93,7 +92,9 @@ impl MockApi {
 
     /// Returns an entry of the Secret `test-NAME`.
     pub(super) fn bytes(&self, name: &str, key: &str) -> Vec<u8> {
-        STANDARD.decode(self.state.lock().secrets[name]["data"][key].as_str().unwrap()).unwrap()
+        BASE64
+            .decode(self.state.lock().secrets[name]["data"][key].as_str().unwrap().as_bytes())
+            .unwrap()
     }
 
     pub(super) fn text(&self, name: &str, key: &str) -> String {
@@ -147,7 +148,7 @@ impl State {
             return (503, json!({ "message": change.to_string() }));
         }
         if self.patches == Patches::OvertakenByAnotherCluster {
-            secret["data"]["cluster-id"] = STANDARD.encode("ab".repeat(16)).into();
+            secret["data"]["cluster-id"] = BASE64.encode(&b"ab".repeat(16)).into();
             secret["metadata"]["resourceVersion"] = "other".into();
         }
         let expected = &change["metadata"]["resourceVersion"];
