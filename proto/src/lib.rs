@@ -17,7 +17,6 @@ pub mod frame;
 pub mod group;
 pub mod id;
 pub mod limits;
-pub mod moment;
 pub mod node;
 pub mod object;
 pub mod path;

@@ -1,12 +1,11 @@
 //! Formats and parses timestamps, and formats ages.
 
 use chrono::{NaiveDate, NaiveDateTime, Timelike};
-use doldam_proto::moment::Moment;
+use doldam_runtime::calendar;
 
 /// Formats milliseconds since the Unix epoch as UTC, such as `2026-03-01 12:34:56Z`.
 pub(crate) fn utc(milliseconds: u64) -> String {
-    let Moment { year, month, day, hour, minute, second } = Moment::of(milliseconds);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
+    calendar::from_millis(milliseconds).format("%F %TZ").to_string()
 }
 
 /// Formats an age as a whole number of one unit, such as `40 s`, `12 min`, `23 h` or `6 d`.

@@ -6,8 +6,8 @@ use std::fmt::{self, Display, Write};
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use doldam_proto::moment::Moment;
 use doldam_proto::wire::Checksum;
+use doldam_runtime::calendar;
 
 use crate::checksum;
 
@@ -75,15 +75,8 @@ impl Document {
     }
 
     pub(crate) fn time(&mut self, name: &str, milliseconds: u64) -> &mut Self {
-        let milliseconds = milliseconds.min(TIME_MS_MAX);
-        let Moment { year, month, day, hour, minute, second } = Moment::of(milliseconds);
-        let fraction = milliseconds % 1000;
-        self.field(
-            name,
-            format_args!(
-                "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:03}Z"
-            ),
-        )
+        let time = calendar::from_millis(milliseconds.min(TIME_MS_MAX));
+        self.field(name, time.format("%FT%T%.3fZ"))
     }
 
     pub(crate) fn user(&mut self, element: &str, name: &str) -> &mut Self {

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::id::ClusterId;
-use doldam_proto::moment::Moment;
 use doldam_runtime::Seams;
+use doldam_runtime::calendar;
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode, create_dir_durably, make_private};
 use doldam_runtime::tasks::{run_blocking, with_causes};
 use prometheus_client::metrics::counter::Counter;
@@ -128,8 +128,7 @@ impl BackupDirectory {
         let info = verify_file(self.disk.as_ref(), &partial, &|_bytes| ())?;
         let older = self.list()?;
         let number = older.last().map_or(0, |(number, _)| *number).saturating_add(1);
-        let Moment { year, month, day, hour, minute, second } = Moment::of(info.created_ms);
-        let time = format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z");
+        let time = calendar::from_millis(info.created_ms).format("%Y%m%dT%H%M%SZ");
         let path = self.dir.join(format!("{}-{number:06}-{time}{SUFFIX}", self.cluster));
         self.disk.rename(&partial, &path).map_err(BackupError::io("rename", &partial))?;
         self.disk.sync_dir(&self.dir).map_err(BackupError::io("sync", &self.dir))?;

@@ -23,6 +23,7 @@
 //!
 //! - [`tasks`]: starting, supervising and stopping tasks and threads.
 //! - [`config`]: configuration files, and values with units.
+//! - `calendar`: dates and times for display.
 //! - [`telemetry`]: logs and traces.
 //! - [`descriptors`]: the file descriptor budget.
 //! - [`user`]: the operating system user that runs the process.
@@ -40,6 +41,8 @@ pub mod address;
 pub mod admission;
 #[cfg(feature = "server")]
 pub mod backups;
+#[cfg(feature = "server")]
+pub mod calendar;
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod config;

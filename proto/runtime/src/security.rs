@@ -16,6 +16,7 @@ mod net;
 #[cfg(feature = "server")]
 pub mod secret_file;
 #[cfg(feature = "server")]
+#[cfg(feature = "server")]
 pub mod signature;
 mod stream;
 mod tls;

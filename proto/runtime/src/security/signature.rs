@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use doldam_proto::moment::Moment;
+use data_encoding::BASE64;
 use ring::hmac;
+
+use crate::calendar;
 
 /// The first line of a string to sign in signature version 4.
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -108,7 +110,6 @@ pub fn verify(secret: &str, text: &[u8], signature: &[u8], now_ms: u64) -> Verdi
 /// Checks the `signature` of a form's `policy`, which is JSON in Base64. The `scope` is empty in version 2.
 ///
 /// As in [`verify`], the policy must expire within [`LIFETIME_MAX`].
-#[cfg(feature = "server")]
 pub fn verify_form(
     secret: &str,
     scope: &str,
@@ -125,7 +126,7 @@ pub fn verify_form(
     let expiration = || {
         let joined: Vec<u8> =
             policy.iter().copied().filter(|it| !it.is_ascii_whitespace()).collect();
-        let json = data_encoding::BASE64.decode(&joined).ok()?;
+        let json = BASE64.decode(&joined).ok()?;
         let policy: serde_json::Value = serde_json::from_slice(&json).ok()?;
         Some(policy.get("expiration")?.as_str()?.replace(['-', ':'], ""))
     };
@@ -140,8 +141,7 @@ pub fn verify_form(
 
 /// Formats milliseconds since the Unix epoch as a timestamp of version 4, such as `20130524T000000Z`.
 pub fn timestamp(milliseconds: u64) -> String {
-    let Moment { year, month, day, hour, minute, second } = Moment::of(milliseconds);
-    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
+    calendar::from_millis(milliseconds).format("%Y%m%dT%H%M%SZ").to_string()
 }
 
 #[cfg(test)]
@@ -150,11 +150,10 @@ mod tests {
 
     const DAY_MS: u64 = 24 * 3600 * 1000;
 
-    #[cfg(feature = "server")]
     #[test]
     fn a_form_is_accepted_only_within_seven_days_before_its_expiration() {
         let json = r#"{"expiration": "1970-01-11T00:00:00.000Z"}"#;
-        let policy = data_encoding::BASE64.encode(json.as_bytes()).into_bytes();
+        let policy = BASE64.encode(json.as_bytes()).into_bytes();
         let scope = "19700104/us-east-1/s3/aws4_request";
         let legacy = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, b"secret");
         for (scope, signature) in [

@@ -6,11 +6,11 @@
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
-use doldam_proto::moment::Moment;
 use doldam_proto::permissions::{Access, Permissions};
 use doldam_proto::trash::{HADOOP_TRASH_NAME, HOMES_NAME, hadoop_trash_of, original_path};
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{ExpireTrashCommand, ExpireTrashOutcome, InodeRecord, RenameCommand};
+use doldam_runtime::calendar;
 
 use super::delete::unlink;
 use super::mkdir::{make_missing, make_missing_without_acl};
@@ -130,8 +130,7 @@ fn checkpoint(
     if let Some(current) =
         current.filter(|_| began.is_some_and(|at| now.saturating_sub(at) >= interval_ms))
     {
-        let Moment { year, month, day, hour, minute, second } = Moment::of(txn.time_ms);
-        let name = format!("{:02}{month:02}{day:02}{hour:02}{minute:02}{second:02}", year % 100);
+        let name = calendar::from_millis(txn.time_ms).format("%y%m%d%H%M%S").to_string();
         if children::get(&txn.set, trash, &name)?.is_none() {
             let record = InodeRecord { trash_ms: Some(now), ..inodes::require(&txn.set, current)? };
             let place = |name| Place { parent: trash, name };

@@ -9,7 +9,6 @@
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
-use doldam_proto::moment::Moment;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::trash::{TRASH_NAME, is_in_trash, trash_of};
@@ -17,6 +16,7 @@ use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
     ExpireTrashCommand, ExpireTrashOutcome, InodeRecord, TrashCommand, TrashOutcome,
 };
+use doldam_runtime::calendar;
 
 use super::delete::{is_empty, unlink};
 use super::mkdir::make_missing_without_acl;
@@ -92,8 +92,7 @@ fn trash_directory_for(
         return Err(FsError::NotAllowed { path: home.as_str().to_owned(), why }.into());
     }
     let age = meta::trash_ms(&txn.set)?;
-    let Moment { year, month, day, hour, minute, second } = Moment::of(txn.time_ms);
-    let mut name = format!("{year:04}-{month:02}-{day:02}T{hour:02}{minute:02}{second:02}Z");
+    let mut name = calendar::from_millis(txn.time_ms).format("%FT%H%M%SZ").to_string();
     if let Some(directory) = children::get(&txn.set, home_id, &name)? {
         let made_at = inodes::require(&txn.set, directory)?.trash_ms;
         if made_at == Some(age) && is_free(&txn.set, directory, path)? {
