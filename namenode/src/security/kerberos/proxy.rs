@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use doldam_proto::FsError;
 use doldam_proto::account::check_account;
 use doldam_proto::wire::{ProxyRule, UserRecord};
+use ipnet::IpNet;
 use prost::Message;
 
 const ANY: &str = "*";
@@ -17,25 +18,10 @@ pub(crate) fn host_of(peer: &str) -> Option<IpAddr> {
     Some(host.ok()?.to_canonical())
 }
 
-/// An IP address with the number of its leading bits that count.
-struct Range(IpAddr, u32);
-
-impl Range {
-    fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.splitn(2, '/');
-        let address = parts.next()?.parse::<IpAddr>().ok().filter(|it| *it == it.to_canonical())?;
-        let width = if address.is_ipv4() { 32 } else { 128 };
-        let bits = parts.next().map_or(Ok(width), str::parse).ok()?;
-        (bits <= width).then_some(Self(address, bits))
-    }
-
-    fn contains(&self, host: IpAddr) -> bool {
-        match (self.0, host) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= self.1,
-            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= self.1,
-            _ => false,
-        }
-    }
+/// Parses a CIDR range or a single IP address. An IPv4 address in IPv6's notation would match no peer.
+fn parse_range(text: &str) -> Option<IpNet> {
+    let range = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()?;
+    (range.addr() == range.addr().to_canonical()).then_some(range)
 }
 
 pub(crate) fn check(rule: &ProxyRule) -> Result<(), FsError> {
@@ -51,7 +37,7 @@ pub(crate) fn check(rule: &ProxyRule) -> Result<(), FsError> {
     {
         return Err(invalid("it needs one proxy user, hosts, and groups or users".to_owned()));
     }
-    if let Some(host) = rule.hosts.iter().find(|it| *it != ANY && Range::parse(it).is_none()) {
+    if let Some(host) = rule.hosts.iter().find(|it| *it != ANY && parse_range(it).is_none()) {
         return Err(invalid(format!(
             "the host {host:?} is not an IP address, a CIDR range or `*`; host names are not resolved"
         )));
@@ -64,7 +50,7 @@ pub(crate) fn check(rule: &ProxyRule) -> Result<(), FsError> {
 pub(super) fn allows_host(rule: &ProxyRule, peer: &str) -> bool {
     let host = host_of(peer);
     rule.hosts.iter().any(|it| {
-        it == ANY || Range::parse(it).zip(host).is_some_and(|(range, host)| range.contains(host))
+        it == ANY || parse_range(it).zip(host).is_some_and(|(range, host)| range.contains(&host))
     })
 }
 
