@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use doldam_runtime::config::decode_text;
 use roxmltree::{Document, Node, ParsingOptions};
 
 use super::configuration::{CORE_SITE, HDFS_SITE, Properties};
@@ -125,14 +124,8 @@ impl Site {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(failed(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
         }
-        let mark: &[u8] = match bytes[..] {
-            [b'<', 0, ..] => &[0xff, 0xfe],
-            [0, b'<', ..] => &[0xfe, 0xff],
-            _ => &[],
-        };
-        // The properties that matter are ASCII, so Latin-1 can stand in for every other encoding that extends ASCII.
-        Ok(decode_text(&[mark, &bytes].concat())
-            .unwrap_or_else(|| bytes.into_iter().map(char::from).collect()))
+        // The properties that matter are ASCII, so invalid bytes, as in a Latin-1 comment, are only replaced.
+        Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
     }
 
     /// Finds the file that `reference` names in `file`. Like Hadoop, it prefers the configuration directory.

@@ -175,15 +175,8 @@ fn read_text(path: &Path) -> Result<String, ConfigError> {
 
 /// Decodes UTF-8 or UTF-16, and removes the byte order mark, which UTF-16 must have.
 pub fn decode_text(content: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = bytes.as_chunks::<2>() else { return None };
-        char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect()
-    };
-    match content {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    }
+    let (text, _encoding, is_malformed) = encoding_rs::UTF_8.decode(content);
+    (!is_malformed).then(|| text.into_owned())
 }
 
 /// Finds the configuration file. Returns `None` if there is none, which is not an error.

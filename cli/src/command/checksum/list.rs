@@ -1,12 +1,13 @@
 //! Reads a list of digests in the formats of `b3sum` and `doldam checksum`, with bounded memory.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use doldam_client::FsPath;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::limits::{PATH_BYTES_MAX, STAT_BATCH_MAX};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -14,9 +15,8 @@ use crate::args::cluster_path::join;
 use crate::error::CommandError;
 use crate::output::raw_stdin;
 
-/// The maximum length of a line, in bytes or UTF-16 code units. It allows for a digest and a path in which every byte
-/// is escaped.
-const LINE_UNITS_MAX: usize = 2 * PATH_BYTES_MAX + 100;
+/// The maximum length of a line. It allows for a digest and a path in which every byte is escaped.
+const LINE_BYTES_MAX: usize = 2 * PATH_BYTES_MAX + 100;
 /// How many characters of an invalid line are shown.
 const SHOWN_CHARS_MAX: usize = 200;
 
@@ -41,9 +41,11 @@ pub(super) fn read(
     let path = path.to_owned();
     tokio::task::spawn_blocking(move || {
         let send_all = || -> io::Result<()> {
-            let (encoding, mut list) = detect_encoding(file)?;
+            // On Windows, redirected output may be UTF-16.
+            let mut list =
+                BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).build(file));
             for number in 1_u64.. {
-                let Some(line) = encoding.next_line(&mut list)? else { break };
+                let Some(line) = next_line(&mut list)? else { break };
                 // Concatenated lists have a byte order mark in the middle.
                 let line = line.trim_start_matches(['\u{feff}', ' ', '\t']);
                 if line.is_empty() {
@@ -122,7 +124,8 @@ fn parse_line(line: &str) -> Option<(FileDigest, String)> {
 }
 
 fn unescape(name: &str) -> Option<String> {
-    let (mut plain, mut chars) = (String::new(), name.chars());
+    let mut plain = String::new();
+    let mut chars = name.chars();
     while let Some(char) = chars.next() {
         plain.push(match char {
             '\\' => match chars.next()? {
@@ -137,61 +140,20 @@ fn unescape(name: &str) -> Option<String> {
     Some(plain)
 }
 
-/// The encoding of a list. On Windows, redirected output may be UTF-16.
-#[derive(Debug, Clone, Copy)]
-enum Encoding {
-    Utf8,
-    /// UTF-16, with the function that decodes a code unit in the list's byte order.
-    Utf16(fn([u8; 2]) -> u16),
-}
-
-/// Looks for a UTF-16 byte order mark, without consuming it.
-fn detect_encoding(mut list: impl Read) -> io::Result<(Encoding, impl BufRead)> {
-    let mut start = Vec::new();
-    list.by_ref().take(2).read_to_end(&mut start)?;
-    let encoding = match start[..] {
-        [0xFF, 0xFE] => Encoding::Utf16(u16::from_le_bytes),
-        [0xFE, 0xFF] => Encoding::Utf16(u16::from_be_bytes),
-        _ => Encoding::Utf8,
-    };
-    Ok((encoding, BufReader::new(Cursor::new(start).chain(list))))
-}
-
-impl Encoding {
-    /// Reads the next line, without its line ending. Returns `None` at the end of the list.
-    ///
-    /// A line that is too long or wrongly encoded is returned with a NUL appended, so that it cannot name a file.
-    fn next_line(self, list: &mut impl BufRead) -> io::Result<Option<String>> {
-        if list.fill_buf()?.is_empty() {
-            return Ok(None);
-        }
-        let (mut line, is_valid) = match self {
-            Self::Utf8 => {
-                let mut bytes = Vec::new();
-                list.by_ref().take(LINE_UNITS_MAX as u64).read_until(b'\n', &mut bytes)?;
-                if bytes.pop_if(|last| *last == b'\n').is_none() {
-                    list.skip_until(b'\n')?;
-                }
-                let is_valid = bytes.len() < LINE_UNITS_MAX && str::from_utf8(&bytes).is_ok();
-                (String::from_utf8_lossy(&bytes).into_owned(), is_valid)
-            }
-            Self::Utf16(to_unit) => {
-                let (mut units, mut pair) = (Vec::new(), [0; 2]);
-                while !list.fill_buf()?.is_empty() {
-                    list.read_exact(&mut pair)?;
-                    match to_unit(pair) {
-                        0x0A => break,
-                        unit if units.len() < LINE_UNITS_MAX => units.push(unit),
-                        _ => {}
-                    }
-                }
-                let is_valid = units.len() < LINE_UNITS_MAX && String::from_utf16(&units).is_ok();
-                (String::from_utf16_lossy(&units), is_valid)
-            }
-        };
-        line.truncate(line.trim_end_matches('\r').len());
-        Ok(Some(if is_valid { line } else { line + "\0" }))
+/// Reads the next line, without its line ending. Returns `None` at the end of the list.
+///
+/// A line that is too long or is not UTF-8 is returned with a NUL appended, so that it cannot name a file.
+fn next_line(list: &mut impl BufRead) -> io::Result<Option<String>> {
+    let mut bytes = Vec::new();
+    if list.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut bytes)? == 0 {
+        return Ok(None);
     }
+    if bytes.pop_if(|last| *last == b'\n').is_none() {
+        list.skip_until(b'\n')?;
+    }
+    let is_valid = bytes.len() < LINE_BYTES_MAX && str::from_utf8(&bytes).is_ok();
+    let line = String::from_utf8_lossy(&bytes).trim_end_matches('\r').to_owned();
+    Ok(Some(if is_valid { line } else { line + "\0" }))
 }
 
 #[cfg(test)]
@@ -216,10 +178,10 @@ mod tests {
 
     #[test]
     fn a_line_that_is_too_long_is_one_invalid_line_and_not_held() {
-        let endless = "x".repeat(3 * LINE_UNITS_MAX);
-        let mut list = Cursor::new(format!("a\r\n{endless}\n\nb"));
-        let lines = std::iter::from_fn(|| Encoding::Utf8.next_line(&mut list).unwrap());
-        let truncated = format!("{}\0", &endless[..LINE_UNITS_MAX]);
+        let endless = "x".repeat(3 * LINE_BYTES_MAX);
+        let mut list = io::Cursor::new(format!("a\r\n{endless}\n\nb"));
+        let lines = std::iter::from_fn(|| next_line(&mut list).unwrap());
+        let truncated = format!("{}\0", &endless[..LINE_BYTES_MAX]);
         assert_eq!(lines.collect::<Vec<_>>(), ["a", &truncated, "", "b"]);
     }
 
