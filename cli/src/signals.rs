@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use doldam_runtime::tasks::run_blocking;
+use procfs::process::Process;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::CommandError;
@@ -89,11 +90,9 @@ fn has_terminal() -> bool {
 /// installing a handler would undo that. Also false if `/proc` does not show whether it is ignored; the signal then
 /// keeps its inherited behaviour.
 fn should_handle_sighup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
+    let status = Process::myself().and_then(|process| process.status());
     // The mask has one bit per signal, and the lowest is SIGHUP.
-    ignored.is_some_and(|signals| signals & 1 == 0)
+    status.is_ok_and(|status| status.sigign & 1 == 0)
 }
 
 /// Starts a watchdog that exits the process on a second signal, or `TIMEOUT` after the first. It works even if the

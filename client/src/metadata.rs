@@ -472,7 +472,5 @@ fn timed_out(within: Duration) -> Status {
 }
 
 fn default_holder() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let host = if host.trim().is_empty() { "unknown host" } else { host.trim() };
-    format!("{host}, process {}", std::process::id())
+    format!("{}, process {}", doldam_runtime::net::host_name(), std::process::id())
 }

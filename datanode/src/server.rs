@@ -309,7 +309,7 @@ fn cannot_listen(address: &str) -> impl FnOnce(io::Error) -> DatanodeError {
 fn reachable(local: &str) -> String {
     match local.parse::<std::net::SocketAddr>() {
         Ok(address) if address.ip().is_unspecified() => {
-            let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+            let name = doldam_runtime::net::host_name();
             format!("{name}:{}", address.port())
         }
         _ => local.to_owned(),

@@ -293,7 +293,7 @@ async fn format(
 
 fn future_address(listen: &str) -> Option<String> {
     let (host, port) = listen.rsplit_once(':').filter(|(_, port)| *port != "0")?;
-    let own_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let own_name = doldam_runtime::net::host_name;
     Some(format!(
         "{}:{port}",
         if matches!(host, "0.0.0.0" | "[::]") { own_name() } else { host.to_owned() }

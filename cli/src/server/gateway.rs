@@ -296,7 +296,7 @@ async fn enroll(
     let address = match address.rsplit_once(':') {
         // Pods all listen on the same address. Other gateways keep the one by which scripts may revoke them.
         Some(("0.0.0.0" | "[::]", port)) if tokens.is_watched() => {
-            format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy())
+            format!("{}:{port}", doldam_runtime::net::host_name())
         }
         _ => address.to_owned(),
     };

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use doldam_datanode::DatanodeConfig;
 use doldam_namenode::NamenodeConfig;
+use procfs::process::MountInfo;
+use procfs::{FromRead, ProcessCGroups};
 
 use crate::config::ConfigFile;
 use crate::session::Session;
@@ -75,7 +77,7 @@ pub(crate) fn of_local(session: &Session, namenodes: usize, datanodes: usize) ->
 /// Warns if this process may use less than `budget` bytes. `settings` names those that lower the budget.
 pub(crate) fn check(session: &Session, budget: u64, settings: Option<&str>) {
     if let Some(limit) = own_limit().filter(|limit| *limit < budget) {
-        let alternative = settings.map(|it| format!(", or lower {it}")).unwrap_or_default();
+        let alternative = settings.map(|names| format!(", or lower {names}")).unwrap_or_default();
         session.messages.warn(&format!(
             "the memory budgets exceed the cgroup's limit of {} MiB, so the kernel may kill this server under load; \
              raise the limit to at least {} MiB{alternative}",
@@ -88,34 +90,35 @@ pub(crate) fn check(session: &Session, budget: u64, settings: Option<&str>) {
 /// Returns the lowest memory limit of this process's cgroup and its ancestors. `read` returns a file's text.
 fn cgroup_limit(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
+    let groups = ProcessCGroups::from_read(groups.as_bytes()).ok()?;
     let mounts = read(Path::new("/proc/self/mountinfo"))?;
-    mounts.lines().filter_map(|mount| limit_in(mount, &groups, read)).min()
+    let mounts = mounts.lines().filter_map(|line| MountInfo::from_line(line).ok());
+    mounts.filter_map(|mount| limit_in(&mount, &groups, read)).min()
 }
 
-/// Returns the limit that one line of `mountinfo` leads to.
-fn limit_in(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
-    let (place, file_system) = mount.split_once(" - ")?;
-    let controller = match file_system.split(' ').next()? {
-        "cgroup" => "memory",
-        "cgroup2" => "",
-        _ => return None,
-    };
-    let group = groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        controllers.split(',').any(|it| it == controller).then_some(path)
+/// Returns the limit that `mount` leads to.
+fn limit_in(
+    mount: &MountInfo,
+    groups: &ProcessCGroups,
+    read: &dyn Fn(&Path) -> Option<String>,
+) -> Option<u64> {
+    let group = groups.0.iter().find(|group| match mount.fs_type.as_str() {
+        "cgroup" => group.controllers.iter().any(|name| name == "memory"),
+        "cgroup2" => group.controllers.is_empty(),
+        _ => false,
     })?;
+    // `procfs` leaves the escapes in paths, and the names of systemd's groups contain backslashes.
+    let unescape = |path: &str| path.replace(r"\040", " ").replace(r"\134", r"\");
+    let mount_point = unescape(mount.mount_point.to_str()?);
     // A container's mount may show only the subtree at `root`.
-    let mut paths =
-        place.split(' ').skip(3).map(|it| it.replace(r"\040", " ").replace(r"\134", r"\"));
-    let root = paths.next()?;
-    let mount_point = paths.next()?;
-    let below = Path::new(group).strip_prefix(root).ok().filter(|it| !it.starts_with(".."))?;
+    let below = Path::new(&group.pathname).strip_prefix(unescape(&mount.root)).ok();
+    let below = below.filter(|below| !below.starts_with(".."))?;
     let file = |group: &Path, name: &str| read(&Path::new(&mount_point).join(group).join(name));
-    if controller.is_empty() {
+    if group.controllers.is_empty() {
         // A group without a limit has the word `max`.
         return below
             .ancestors()
-            .filter_map(|it| file(it, "memory.max")?.trim().parse::<u64>().ok())
+            .filter_map(|group| file(group, "memory.max")?.trim().parse::<u64>().ok())
             .min();
     }
     // Version 1 reports the minimum itself, including ancestors outside the mount.
@@ -134,7 +137,10 @@ mod tests {
     fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
         let own = [("/proc/self/cgroup", groups), ("/proc/self/mountinfo", mounts)];
         cgroup_limit(&|path| {
-            own.iter().chain(files).find(|it| Path::new(it.0) == path).map(|it| it.1.to_owned())
+            own.iter()
+                .chain(files)
+                .find(|file| Path::new(file.0) == path)
+                .map(|file| file.1.to_owned())
         })
     }
 

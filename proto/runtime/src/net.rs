@@ -240,7 +240,7 @@ impl Net for RealNet {
 
     fn local_names<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
-            let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+            let name = host_name();
             // Keep only a usable host name. For example, `localhost` does not identify a machine.
             let mut names = vec![name];
             names.retain(|name| !name.is_empty() && name != "localhost" && !name.contains(','));
@@ -248,6 +248,11 @@ impl Net for RealNet {
             names
         })
     }
+}
+
+/// Returns the name of this machine.
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Returns the source IP address that the operating system would use to reach `peer`. Connecting a UDP socket selects

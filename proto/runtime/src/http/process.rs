@@ -17,14 +17,6 @@ use prometheus_client::registry::{Registry, Unit};
 use crate::descriptors;
 use crate::telemetry::dropped_log_lines;
 
-/// The clock ticks per second in `/proc` times. The kernel's ABI fixes this value, regardless of its internal timer
-/// frequency.
-const TICKS_PER_SEC: f64 = 100.0;
-/// The indexes of the time fields in `/proc/self/stat`, counted from 0 after the process name.
-const USER_TIME: usize = 11;
-const SYSTEM_TIME: usize = 12;
-const START_TIME: usize = 19;
-
 /// Collects the process metrics on each scrape.
 #[derive(Debug)]
 struct Process {
@@ -76,15 +68,12 @@ pub(super) fn show(
 }
 
 fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
-    Some(kib * 1024)
+    Some(myself()?.statm().ok()?.resident * procfs::page_size())
 }
 
 fn cpu_secs() -> Option<f64> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    Some(time_secs(&stat, USER_TIME)? + time_secs(&stat, SYSTEM_TIME)?)
+    let stat = myself()?.stat().ok()?;
+    Some(ticks_to_secs(stat.utime + stat.stime))
 }
 
 fn open_files() -> Option<u64> {
@@ -93,19 +82,16 @@ fn open_files() -> Option<u64> {
 }
 
 fn started_secs() -> Option<f64> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    let machine = fs::read_to_string("/proc/stat").ok()?;
-    let booted = machine.lines().find_map(|line| line.strip_prefix("btime "))?;
-    let booted_secs: f64 = booted.trim().parse().ok()?;
-    Some(booted_secs + time_secs(&stat, START_TIME)?)
+    let booted_secs = procfs::boot_time_secs().ok()? as f64;
+    Some(booted_secs + ticks_to_secs(myself()?.stat().ok()?.starttime))
 }
 
-/// Returns the time field at index `place` of `/proc/self/stat`, in seconds.
-fn time_secs(stat: &str, place: usize) -> Option<f64> {
-    // The process name may contain any character, so split at the last closing parenthesis.
-    let (_name, fields) = stat.rsplit_once(')')?;
-    let ticks: f64 = fields.split_whitespace().nth(place)?.parse().ok()?;
-    Some(ticks / TICKS_PER_SEC)
+fn myself() -> Option<procfs::process::Process> {
+    procfs::process::Process::myself().ok()
+}
+
+fn ticks_to_secs(ticks: u64) -> f64 {
+    ticks as f64 / procfs::ticks_per_second() as f64
 }
 
 #[cfg(test)]
@@ -113,14 +99,6 @@ mod tests {
     use prometheus_client::encoding::text::encode;
 
     use super::*;
-
-    #[test]
-    fn a_name_with_blanks_and_parentheses_moves_no_field() {
-        let stat = "7 (a) 1 (b)) S 1 7 7 0 -1 4194304 9 0 0 0 150 50 0 0 20 0 4 0 590863 313 41";
-        let times = [USER_TIME, SYSTEM_TIME, START_TIME].map(|place| time_secs(stat, place));
-        assert_eq!(times, [Some(1.5), Some(0.5), Some(5908.63)]);
-        assert_eq!(time_secs("7 (a) S 1", USER_TIME), None);
-    }
 
     #[test]
     fn unknown_metrics_are_omitted() {

@@ -79,7 +79,7 @@ impl Collector {
 /// Builds the OpenTelemetry resource that identifies this process: the name `service`, and an instance id made of the
 /// host name and process id. `OTEL_RESOURCE_ATTRIBUTES` can override the instance id.
 fn sender(service: String) -> Resource {
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = crate::net::host_name();
     let instance = format!("{host}:{}", std::process::id());
     Resource::builder()
         .with_attribute(KeyValue::new("service.instance.id", instance))
