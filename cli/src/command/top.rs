@@ -70,7 +70,7 @@ pub(crate) async fn run(session: &mut Session, args: TopArgs) -> CommandResult {
     let _screen = Screen::enter().map_err(CommandError::Output)?;
     tokio::select! {
         result = watch(session, &client, args.every) => result,
-        () = quit_key() => Ok(ExitCode::Done),
+        code = quit_key() => Ok(code),
     }
 }
 

@@ -150,6 +150,18 @@ fn top_refreshes_until_q_is_pressed_and_restores_the_terminal() {
 }
 
 #[test]
+fn ctrl_c_interrupts_top_and_restores_the_terminal() {
+    let cluster = Cluster::start();
+    let mut command = cluster.command();
+    command.arg("top");
+    let mut terminal = Terminal::start(command);
+    terminal.see("3 live of 3, ");
+    terminal.press("\x03");
+    terminal.finish().expect(130);
+    assert!(terminal.is_canonical_with_echo());
+}
+
+#[test]
 fn a_copy_that_is_under_way_is_shown_with_both_ends() {
     let cluster = Cluster::with_datanodes(1);
     cluster.run_with(&["put", "--replication", "1", "-", "/file"], &noise(1, 1 << 20)).ok();
