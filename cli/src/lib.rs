@@ -3,6 +3,7 @@
 //! Dependencies run one way. The [`parser`] depends on the [`command`]s, the commands depend on the other modules, and
 //! those depend on neither. Results go to standard output and all other messages to standard error ([`output`]).
 
+#[cfg(target_env = "gnu")]
 mod allocator;
 mod args;
 mod command;
@@ -55,6 +56,8 @@ pub fn main() -> std::process::ExitCode {
     }
     completion::complete_if_asked();
     let Cli { mut global, command } = Cli::from_command_line();
+    #[cfg(target_env = "gnu")]
+    configure_allocator(&command);
     global.logs_json = command.log_format() == Some(LogFormatChoice::Json);
     let draw = !global.quiet
         && !global.json
@@ -63,7 +66,7 @@ pub fn main() -> std::process::ExitCode {
     let progress = Progress::new(draw);
     let messages = Messages::new(command.name(), &global, progress.clone());
     let started =
-        restart_if_needed(&command, &messages).and_then(|()| init_logging(&global, &command));
+        run_as::drop_root(command.is_server()).and_then(|()| init_logging(&global, &command));
     let result = started.and_then(|tracing| {
         if let Err(cause) = descriptors::raise_limit() {
             messages.warn(&format!("cannot raise the limit on open files: {cause}"));
@@ -79,25 +82,15 @@ pub fn main() -> std::process::ExitCode {
     exit(&messages, result).into()
 }
 
-/// Replaces this process if `command` needs another user or other settings of the allocator.
-fn restart_if_needed(command: &Command, messages: &Messages) -> Result<(), CommandError> {
-    run_as::drop_root(command.is_server())?;
-    let settings = match command {
-        Command::Mount(_) => allocator::ONE_ARENA,
+#[cfg(target_env = "gnu")]
+fn configure_allocator(command: &Command) {
+    match command {
+        Command::Mount(_) => allocator::configure(allocator::ONE_ARENA),
         Command::Namenode(_) | Command::Web(_) | Command::S3(_) if command.is_server() => {
-            allocator::MAPPED_FRAMES
+            allocator::configure(allocator::MAPPED_FRAMES);
         }
-        _ => return Ok(()),
-    };
-    if let Err(cause) = allocator::configure(settings) {
-        let variables: Vec<String> =
-            settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        messages.warn(&format!(
-            "this process may exceed its memory budget, because it cannot restart itself: {cause}; set {}",
-            variables.join(" ")
-        ));
+        _ => {}
     }
-    Ok(())
 }
 
 /// Starts logging: warnings for client commands, informational messages for servers, and more with -v. Also starts

@@ -133,6 +133,14 @@ fn every_source_file_starts_with_a_module_comment() {
 }
 
 #[test]
+fn only_the_allocator_is_exempt_from_the_lint_against_unsafe() {
+    let lint = concat!("unsafe", "_code");
+    let files = files(&["rs"]);
+    let exempt = files.iter().flat_map(|(path, text)| text.matches(lint).map(|_| path.as_str()));
+    assert_eq!(exempt.collect::<Vec<_>>(), ["cli/src/allocator.rs"]);
+}
+
+#[test]
 fn nothing_under_an_engine_is_impure() {
     let mut findings = Vec::new();
     let mut seen = 0;

@@ -217,23 +217,3 @@ fn a_disk_without_free_inodes_is_reported_as_full() {
         cluster.until("the disk has free space again", || is_full(false)).await;
     });
 }
-
-#[cfg(target_env = "gnu")]
-#[tokio::test(flavor = "multi_thread")]
-async fn a_server_configures_its_allocator_if_it_can_restart() {
-    let linked = "ln -s \"$0\" link; exec ./link";
-    let deleted = "cp \"$0\" copy; exec 3<copy; rm copy; exec /proc/self/fd/3";
-    for (launch, name, can_restart) in [(linked, "link\n", true), (deleted, "3\n", false)] {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), [(); 2].map(|()| ReservedPort::take()));
-        let [rpc, http] = ports.each_ref().map(address);
-        let script = format!("{launch} namenode --dir data --listen {rpc} --http {http} >ready");
-        let server = start(dir.path(), "namenode", &script);
-        until_page(&http, "/metrics", "process_open_fds").await;
-        let read = |file| fs::read_to_string(format!("/proc/{}/{file}", server.id())).unwrap();
-        assert_eq!(read("comm"), name);
-        assert_eq!(read("environ").contains("MALLOC_MMAP_THRESHOLD_=1048576\0"), can_restart);
-        assert_eq!(server.log().contains("set MALLOC_MMAP_THRESHOLD_=1048576"), !can_restart);
-        let ignored = read("status").split_once("SigIgn:\t").unwrap().1[..16].to_owned();
-        assert_ne!(u64::from_str_radix(&ignored, 16).unwrap() & 1 << 12, 0, "SIGPIPE is fatal");
-    }
-}
