@@ -8,7 +8,6 @@ mod endpoints;
 mod filter;
 mod hdfs;
 mod list_file;
-mod local_side;
 mod merge;
 mod plan;
 mod route;

@@ -18,6 +18,7 @@ use doldam_runtime::local_acl::LocalAcl;
 use crate::error::CommandError;
 use crate::output::messages::Messages;
 use crate::output::size::counted;
+use crate::tree::local_tree::{LocalEntry, LocalKind};
 pub(crate) use filling::{DirectoryGuard, DirectoryStack, finish_beside, way};
 
 /// The attributes of a file or directory that `--preserve` copies.
@@ -61,12 +62,15 @@ impl PreservedAttributes {
     /// Fails if the path does not exist or is not accessible.
     pub(crate) fn of_local(path: &Path) -> Result<Self, CommandError> {
         let metadata = fs::metadata(path).map_err(CommandError::local("read", path))?;
-        let modified = metadata.modified().ok();
-        let modified = modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Ok(Self {
-            permissions: portable(metadata.permissions().mode(), metadata.is_dir()),
-            modified_ms: modified.map_or(0, |since| since.as_millis() as u64),
-        })
+        Ok(Self::of_entry(&LocalEntry::new(String::new(), &metadata)))
+    }
+
+    /// Returns the attributes of an entry of a local walk.
+    pub(crate) fn of_entry(entry: &LocalEntry) -> Self {
+        Self {
+            permissions: portable(entry.mode, entry.kind == LocalKind::Directory),
+            modified_ms: entry.modified_ms,
+        }
     }
 
     /// Applies these attributes to the cluster `path`, whose current status is `now`.

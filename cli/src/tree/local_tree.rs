@@ -1,27 +1,28 @@
 //! Expands local patterns and walks local directory trees.
 //!
 //! Symbolic links are followed, unless a walk keeps them or they were downloaded. A followed link to one of its own
-//! ancestors is an error. All I/O here runs on a blocking thread.
+//! ancestors is an error. Directories are read on a blocking thread.
 
+mod names;
 mod search;
+mod walk;
 
-use std::ffi::OsString;
 use std::fs::{self, Metadata};
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use doldam_runtime::downloaded_link;
+use doldam_runtime::tasks::spawn_detached;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::error::CommandError;
 pub(crate) use search::{FoundPaths, expand};
+pub(crate) use walk::{LocalWalk, UnreadableEntry};
 
 /// The number of entries that are buffered ahead of the consumer.
 const FOUND_AHEAD_MAX: usize = 1024;
-/// The maximum number of names of one directory that are held in memory.
-const NAMES_MAX: usize = 100_000;
 
 /// The type of a local entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,12 +40,37 @@ pub(crate) enum LocalKind {
 /// An entry of a local tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalEntry {
-    /// The entry's local path.
-    pub(crate) path: PathBuf,
     /// The `/`-separated path relative to the root of the walk; empty for the root itself.
     pub(crate) relative: String,
     /// The entry's type.
     pub(crate) kind: LocalKind,
+    /// The mode, as `stat` reports it.
+    pub(crate) mode: u32,
+    /// The modification time in milliseconds since the Unix epoch, or 0 if it is earlier.
+    pub(crate) modified_ms: u64,
+    /// The device and inode numbers, used to detect a loop of symbolic links.
+    identity: (u64, u64),
+}
+
+impl LocalEntry {
+    /// Returns the entry that `metadata` describes.
+    pub(crate) fn new(relative: String, metadata: &Metadata) -> Self {
+        let modified =
+            metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Self {
+            relative,
+            kind: kind_of(metadata),
+            mode: metadata.mode(),
+            modified_ms: modified.map_or(0, |since| since.as_millis() as u64),
+            identity: (metadata.dev(), metadata.ino()),
+        }
+    }
+
+    fn read(path: &Path, relative: String, keeps_links: bool) -> Result<Self, CommandError> {
+        let found =
+            if keeps_links { fs::symlink_metadata(path) } else { downloaded_link::metadata(path) };
+        Ok(Self::new(relative, &found.map_err(CommandError::local("read", path))?))
+    }
 }
 
 /// Returns the type of `path`, following symbolic links.
@@ -68,123 +94,56 @@ fn kind_of(metadata: &Metadata) -> LocalKind {
     }
 }
 
-/// An iterator over the names in a directory, and read errors.
-type Names = Box<dyn Iterator<Item = Result<OsString, CommandError>>>;
-
-/// The names in `folder`. The first `sorted_max` are sorted, and the rest follow in the system's order.
-fn names(folder: &Path, sorted_max: usize) -> Result<Names, CommandError> {
-    let folder = shown(folder).to_owned();
-    let read = || -> io::Result<_> {
-        let mut entries = fs::read_dir(&folder)?;
-        let mut first = Vec::new();
-        for entry in entries.by_ref().take(sorted_max) {
-            first.push(entry?.file_name());
-        }
-        first.sort();
-        // Close the directory if it is fully read, because a walk would otherwise keep one open for each level.
-        let rest = (first.len() == sorted_max).then_some(entries);
-        Ok((first, rest))
-    };
-    let (first, rest) = read().map_err(CommandError::local("list", &folder))?;
-    let rest = rest.into_iter().flatten().map(move |entry| match entry {
-        Ok(entry) => Ok(entry.file_name()),
-        Err(error) => Err(CommandError::local("list", &folder)(error)),
-    });
-    Ok(Box::new(first.into_iter().map(Ok).chain(rest)))
+/// Returns the path of `relative` under `root`.
+pub(crate) fn below(root: &Path, relative: &str) -> PathBuf {
+    if relative.is_empty() { root.to_owned() } else { root.join(relative) }
 }
 
-/// Returns `.` for the empty path, and any other path unchanged.
-fn shown(folder: &Path) -> &Path {
-    if folder.as_os_str().is_empty() { Path::new(".") } else { folder }
+/// Joins the relative path `directory`, which is empty for the root, and the entry `name`.
+pub(crate) fn joined(directory: &str, name: &str) -> String {
+    if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
-/// Walks `root` recursively, each directory before its contents. Names are sorted, except in very large directories.
+/// Returns the error for a pipe or device inside a directory that is copied.
+pub(crate) fn not_copyable(path: &Path, next_step: &str) -> CommandError {
+    CommandError::request(
+        format!("{} is neither a file nor a directory", path.display()),
+        next_step,
+    )
+}
+
+/// Streams the source `root` of an upload and its descendants, with their paths. The walk runs ahead of the consumer.
 ///
-/// An unreadable entry yields an error, and the walk continues. With `keeps_links`, symbolic links are not followed.
-pub(crate) fn walk(
+/// An entry that cannot be uploaded yields an error, and the walk continues. With `keeps_links`, symbolic links are not
+/// followed.
+pub(crate) fn upload_entries(
     root: PathBuf,
     keeps_links: bool,
-) -> ReceiverStream<Result<LocalEntry, CommandError>> {
-    let (found, receiver) = mpsc::channel(FOUND_AHEAD_MAX);
-    tokio::task::spawn_blocking(move || {
-        let mut walk = Walk { found, keeps_links, above: Vec::new() };
-        // Ends early if the receiver is dropped.
-        walk.visit(root, String::new());
-    });
+) -> ReceiverStream<Result<(PathBuf, LocalEntry), CommandError>> {
+    let (sender, receiver) = mpsc::channel(FOUND_AHEAD_MAX);
+    // A send fails, and ends the task, if the receiver is dropped.
+    drop(spawn_detached("walk", async move {
+        let entry = match LocalEntry::read(&root, String::new(), keeps_links) {
+            Ok(entry) => entry,
+            Err(error) => return sender.send(Err(error)).await,
+        };
+        sender.send(Ok((root.clone(), entry.clone()))).await?;
+        let mut walk = LocalWalk::new(root, entry, keeps_links);
+        while let Some(found) = walk.next().await {
+            let found = found.map_err(|unreadable| unreadable.why).and_then(|entry| {
+                let path = walk.path_of(&entry);
+                if entry.kind == LocalKind::Stream {
+                    let next_step =
+                        "move it elsewhere, or pass it as a separate source to upload its stream";
+                    return Err(not_copyable(&path, next_step));
+                }
+                walk.refuse_loop().map(|()| (path, entry))
+            });
+            sender.send(found).await?;
+        }
+        Ok(())
+    }));
     ReceiverStream::new(receiver)
-}
-
-struct Walk {
-    found: mpsc::Sender<Result<LocalEntry, CommandError>>,
-    keeps_links: bool,
-    /// The device and inode numbers of the directories on the current path, used to detect a loop of symbolic links.
-    above: Vec<(u64, u64)>,
-}
-
-impl Walk {
-    /// Sends the entry at `path` and its descendants. Returns false if the receiver was dropped.
-    fn visit(&mut self, path: PathBuf, relative: String) -> bool {
-        let found = if self.keeps_links {
-            fs::symlink_metadata(&path)
-        } else {
-            downloaded_link::metadata(&path)
-        };
-        let metadata = match found {
-            Ok(metadata) => metadata,
-            Err(error) => return self.fail(CommandError::local("read", path)(error)),
-        };
-        let kind = kind_of(&metadata);
-        let identity = (metadata.dev(), metadata.ino());
-        if kind == LocalKind::Stream && !relative.is_empty() {
-            return self.fail(CommandError::request(
-                format!("{} is neither a file nor a directory", path.display()),
-                "move it out of the directory, or pass it as a separate source to upload its stream",
-            ));
-        }
-        if kind == LocalKind::Directory && self.above.contains(&identity) {
-            return self.fail(CommandError::request(
-                format!("{} is a link to a directory above it", path.display()),
-                "remove the link, which forms a loop",
-            ));
-        }
-        let entry = LocalEntry { path: path.clone(), relative: relative.clone(), kind };
-        if self.found.blocking_send(Ok(entry)).is_err() {
-            return false;
-        }
-        if kind != LocalKind::Directory {
-            return true;
-        }
-        self.above.push(identity);
-        let goes_on = self.visit_below(&path, &relative);
-        self.above.pop();
-        goes_on
-    }
-
-    fn visit_below(&mut self, folder: &Path, relative: &str) -> bool {
-        let names = match names(folder, NAMES_MAX) {
-            Ok(names) => names,
-            Err(error) => return self.fail(error),
-        };
-        for name in names {
-            let goes_on = match name.map(|name| (folder.join(&name), name.into_string())) {
-                Ok((path, Ok(name))) if relative.is_empty() => self.visit(path, name),
-                Ok((path, Ok(name))) => self.visit(path, format!("{relative}/{name}")),
-                Ok((path, Err(_))) => self.fail(CommandError::request(
-                    format!("{}: the name is not UTF-8", path.display()),
-                    "rename it; names in the cluster are UTF-8",
-                )),
-                Err(error) => self.fail(error),
-            };
-            if !goes_on {
-                return false;
-            }
-        }
-        true
-    }
-
-    fn fail(&self, error: CommandError) -> bool {
-        self.found.blocking_send(Err(error)).is_ok()
-    }
 }
 
 #[cfg(test)]
@@ -194,10 +153,10 @@ mod tests {
     use super::*;
 
     async fn walked(root: &Path) -> Vec<String> {
-        let mut entries = walk(root.to_owned(), false);
+        let mut entries = upload_entries(root.to_owned(), false);
         let mut seen = Vec::new();
         while let Some(entry) = entries.next().await {
-            seen.push(match entry {
+            seen.push(match entry.map(|(_path, entry)| entry) {
                 Ok(LocalEntry { relative, kind: LocalKind::Directory, .. }) => {
                     format!("{relative}/")
                 }
@@ -239,25 +198,10 @@ mod tests {
         assert!(seen.contains(&"b/link=1".to_owned()), "{seen:?}");
         let errors: Vec<_> = seen.iter().filter(|line| line.starts_with("error")).collect();
         assert_eq!(errors.len(), 2, "{seen:?}");
-        assert!(errors[0].contains("b/up is a link to a directory above it"), "{errors:?}");
+        assert!(
+            errors[0].contains("b/up is a link to one of its parent directories"),
+            "{errors:?}"
+        );
         assert!(errors[1].contains("dangling"), "{errors:?}");
-    }
-
-    #[test]
-    fn a_directory_with_too_many_names_to_sort_is_still_read_to_its_end() {
-        let folder = tempfile::tempdir().unwrap();
-        for name in ["d", "b", "e", "a", "c"] {
-            fs::write(folder.path().join(name), "").unwrap();
-        }
-        let seen = |sorted_max| -> Vec<OsString> {
-            names(folder.path(), sorted_max).unwrap().map(Result::unwrap).collect()
-        };
-        assert_eq!(seen(6), ["a", "b", "c", "d", "e"]);
-        for sorted_max in [1, 3, 5] {
-            let mut seen = seen(sorted_max);
-            assert!(seen[..sorted_max].is_sorted(), "{seen:?}");
-            seen.sort();
-            assert_eq!(seen, ["a", "b", "c", "d", "e"]);
-        }
     }
 }

@@ -69,14 +69,14 @@ impl Preserved {
 /// Deletes the local `source` after it was uploaded to `target`. Keeps it if any of its files is missing from `target`
 /// or has a different length there, which happens if the file was created or grew during the upload.
 pub(super) async fn remove_uploaded(client: &Client, source: &Path, target: &FsPath) -> Outcome {
-    let mut entries = local_tree::walk(source.to_owned(), false);
-    while let Some(entry) = entries.try_next().await? {
+    let mut entries = local_tree::upload_entries(source.to_owned(), false);
+    while let Some((local, entry)) = entries.try_next().await? {
         let length = match entry.kind {
             LocalKind::File(length) => length,
             LocalKind::Directory => continue,
             LocalKind::Stream | LocalKind::Link => {
                 let why = "Not deleted, because it is not a regular file";
-                return Err(Failure::at(&entry.path.to_string_lossy(), why));
+                return Err(Failure::at(&local.to_string_lossy(), why));
             }
         };
         let path = show_below(target.as_str(), &entry.relative);

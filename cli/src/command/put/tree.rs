@@ -114,8 +114,8 @@ impl Tree for PutTree {
                 "rename it, or specify the full target path",
             )
         })?;
-        let walk = local_tree::walk(source, self.keeps_links).map_ok(
-            |LocalEntry { path, relative, kind }| {
+        let walk = local_tree::upload_entries(source, self.keeps_links).map_ok(
+            |(path, LocalEntry { relative, kind, .. })| {
                 (Position { relative, is_dir: kind == LocalKind::Directory }, (path, kind))
             },
         );

@@ -8,11 +8,15 @@ use serde::Serialize;
 use super::hdfs::Origin;
 use crate::output::size::human_bytes;
 use crate::transfer::Job;
-use crate::transfer::preserve::DirectoryGuard;
+use crate::transfer::preserve::{DirectoryGuard, PreservedAttributes};
+use crate::tree::local_tree::UnreadableEntry;
 
 /// How many of the concurrent transfer slots one large file from HDFS occupies. It takes several because its writer
 /// buffers up to a whole block, although it is read as a single stream.
 const LARGE_IMPORT_SLOTS: usize = 4;
+
+/// The next entry of a walk, or the failure to read it.
+pub(super) type Found = Result<Entry, UnreadableEntry>;
 
 /// The type of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +64,26 @@ impl Ownership {
 }
 
 impl Entry {
+    /// Returns an entry without an owner, an ACL or a digest.
+    pub(super) fn new(
+        relative: String,
+        kind: Kind,
+        bytes: u64,
+        attributes: PreservedAttributes,
+    ) -> Self {
+        Self {
+            relative,
+            kind,
+            bytes,
+            modified_ms: attributes.modified_ms,
+            permissions: attributes.permissions,
+            has_acl: false,
+            ownership: Ownership::default(),
+            digest: None,
+            origin: None,
+        }
+    }
+
     pub(super) fn is_dir(&self) -> bool {
         self.kind == Kind::Directory
     }

@@ -12,8 +12,7 @@ use doldam_client::{
 
 use super::SyncArgs;
 use super::change::{Action, ChangeRecord, Entry, Kind};
-use super::endpoints::{Root, TargetSide, cluster_path};
-use super::local_side::{below, refuse_links};
+use super::endpoints::{Root, TargetSide, cluster_path, refuse_links};
 use crate::command::put::write_options;
 use crate::config::Settings;
 use crate::error::CommandError;
@@ -26,6 +25,7 @@ use crate::transfer::preserve::{
 use crate::transfer::resume::{LeaseWait, choose};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::{growth, links};
+use crate::tree::local_tree::below;
 
 /// The two directories of a sync.
 #[derive(Clone)]

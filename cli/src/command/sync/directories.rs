@@ -9,8 +9,7 @@ use std::rc::Rc;
 
 use super::change::Entry;
 use super::copier::Roots;
-use super::endpoints::TargetSide;
-use super::local_side::refuse_links;
+use super::endpoints::{TargetSide, refuse_links};
 use super::route::{Pending, Route};
 use crate::error::CommandError;
 use crate::transfer::new_directory::{self, fillable};

@@ -2,16 +2,16 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use doldam_client::{Client, FsError, FsPath};
 use doldam_proto::trash::is_in_trash;
 
 use super::change::{Entry, Kind};
-use super::local_side::{Links, LocalSide, below};
 use super::merge::Side;
 use crate::config::Settings;
 use crate::error::CommandError;
+use crate::tree::local_tree::{LocalEntry, LocalWalk, below};
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// The side that the sync modifies.
@@ -19,6 +19,17 @@ use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 pub(super) enum TargetSide {
     Cluster,
     ThisMachine,
+}
+
+/// How a local walk treats symbolic links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Links {
+    /// Follow links, except downloaded ones. Used for a source.
+    Follow,
+    /// Report links as entries. Used for a source with `--links`.
+    Keep,
+    /// Report links as entries, so that nothing outside the directory is changed through them. Used for a target.
+    Show,
 }
 
 /// A directory that a sync reads or modifies.
@@ -58,7 +69,12 @@ impl Root {
             }
             Self::ThisMachine(root) => match fs::metadata(root) {
                 Ok(found) if !found.is_dir() => Err(no_directory(root.display().to_string())),
-                Ok(_) => Ok(Some(Side::ThisMachine(LocalSide::new(root.clone(), links)))),
+                Ok(found) => {
+                    let entry = LocalEntry::new(String::new(), &found);
+                    let walk =
+                        Box::new(LocalWalk::new(root.clone(), entry, links != Links::Follow));
+                    Ok(Some(Side::ThisMachine { walk, is_source: links != Links::Show }))
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(CommandError::local("read", root)(error)),
             },
@@ -96,6 +112,19 @@ pub(super) fn cluster_path(root: &FsPath, relative: &str) -> Result<FsPath, Comm
             "rename it, or --exclude it",
         )
     })
+}
+
+/// Fails if `relative` under `root` is a symbolic link or is reached through one, which could lead out of the target.
+/// The walk of the target does not report such a link if `--exclude` matches it.
+pub(super) fn refuse_links(root: &Path, relative: &str) -> Result<(), CommandError> {
+    let ancestors = Path::new(relative).ancestors().take_while(|path| !path.as_os_str().is_empty());
+    match ancestors.map(|path| root.join(path)).find(|path| path.is_symlink()) {
+        None => Ok(()),
+        Some(link) => Err(CommandError::request(
+            format!("{} is a link, and links in the target are not followed", link.display()),
+            "replace it with a directory, or do not --include its contents",
+        )),
+    }
 }
 
 /// The directory that the sync modifies.

@@ -7,17 +7,20 @@ use std::rc::Rc;
 
 use doldam_client::{FsPath, is_partial};
 
-use super::change::{Entry, Kind, Ownership};
+use super::change::{Entry, Found, Kind, Ownership};
 use super::filter::{Filter, Verdict};
 use super::hdfs::HdfsSide;
-use super::local_side::{Found, LocalSide, UnreadableEntry};
 use crate::error::CommandError;
-use crate::transfer::preserve::portable;
+use crate::transfer::preserve::{PreservedAttributes, portable};
+use crate::tree::local_tree::{LocalKind, LocalWalk, UnreadableEntry, not_copyable};
 use crate::tree::remote_tree::RemoteWalk;
 
 /// A walk of either the source or the target directory.
 pub(super) enum Side {
-    ThisMachine(LocalSide),
+    ThisMachine {
+        walk: Box<LocalWalk>,
+        is_source: bool,
+    },
     Cluster {
         root: FsPath,
         walk: Box<RemoteWalk>,
@@ -71,7 +74,20 @@ pub(super) struct Merge {
 impl Side {
     pub(super) async fn next(&mut self) -> Option<Found> {
         match self {
-            Self::ThisMachine(side) => side.next().await,
+            Self::ThisMachine { walk, is_source } => Some(walk.next().await?.and_then(|entry| {
+                let (kind, bytes) = match entry.kind {
+                    LocalKind::Directory => (Kind::Directory, 0),
+                    LocalKind::File(bytes) => (Kind::File, bytes),
+                    LocalKind::Link => (Kind::Link, 0),
+                    LocalKind::Stream if *is_source => {
+                        let why = not_copyable(&walk.path_of(&entry), "skip it with --exclude");
+                        return Err(UnreadableEntry { relative: Some(entry.relative), why });
+                    }
+                    LocalKind::Stream => (Kind::Other, 0),
+                };
+                let attributes = PreservedAttributes::of_entry(&entry);
+                Ok(Entry::new(entry.relative, kind, bytes, attributes))
+            })),
             Self::Hdfs(side) => Box::pin(side.next()).await,
             Self::Cluster { root, walk } => loop {
                 let (entry, level) = match walk.next().await? {
@@ -108,7 +124,7 @@ impl Side {
     /// Skips the contents of the directory that was just returned.
     pub(super) fn skip(&mut self) {
         match self {
-            Self::ThisMachine(side) => side.skip(),
+            Self::ThisMachine { walk, .. } => walk.skip(),
             Self::Hdfs(side) => side.skip(),
             Self::Cluster { walk, .. } => walk.leave(),
             Self::Nothing => {}
@@ -260,8 +276,8 @@ fn order(one: &str, other: &str) -> Ordering {
 mod tests {
     use std::fs;
 
-    use super::super::local_side::Links;
     use super::*;
+    use crate::tree::local_tree::LocalEntry;
 
     fn side(files: &[&str]) -> (tempfile::TempDir, Side) {
         let folder = tempfile::tempdir().unwrap();
@@ -270,8 +286,9 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "x").unwrap();
         }
-        let side = Side::ThisMachine(LocalSide::new(folder.path().to_owned(), Links::Show));
-        (folder, side)
+        let root = LocalEntry::new(String::new(), &folder.path().metadata().unwrap());
+        let walk = Box::new(LocalWalk::new(folder.path().to_owned(), root, true));
+        (folder, Side::ThisMachine { walk, is_source: false })
     }
 
     async fn merged(source: &[&str], target: &[&str], exclude: &str) -> Vec<String> {

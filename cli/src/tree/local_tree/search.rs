@@ -15,7 +15,8 @@ use futures::stream::{LocalBoxStream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{FOUND_AHEAD_MAX, NAMES_MAX, Names, names, shown};
+use super::FOUND_AHEAD_MAX;
+use super::names::{NAMES_MAX, NameBatches, shown};
 use crate::error::CommandError;
 use crate::tree::glob::{self, Step};
 
@@ -36,6 +37,8 @@ pub(crate) fn expand(typed: Vec<PathBuf>) -> FoundPaths {
     ReceiverStream::new(receiver).boxed_local()
 }
 
+/// An iterator over the names in a directory, and read errors.
+type Names = Box<dyn Iterator<Item = Result<OsString, CommandError>>>;
 type Sender = mpsc::Sender<Result<PathBuf, CommandError>>;
 
 /// Sends `typed` or its matches. Returns whether to continue.
@@ -154,7 +157,7 @@ impl<'a> Search<'a> {
         {
             only(&path, name)
         } else {
-            names(&path, NAMES_MAX)
+            Ok(all(&path))
         };
         match names {
             Ok(names) => self.open.push(Directory { path, identity, ways, names }),
@@ -162,6 +165,14 @@ impl<'a> Search<'a> {
         }
         true
     }
+}
+
+/// Returns an iterator over all names in `directory`.
+fn all(directory: &Path) -> Names {
+    Box::new(NameBatches::new(directory.to_owned(), NAMES_MAX).flat_map(|batch| match batch {
+        Ok(names) => Box::new(names.into_iter().map(Ok)) as Names,
+        Err(error) => Box::new(iter::once(Err(error))),
+    }))
 }
 
 /// Returns an iterator over just `name`, if it exists in `folder`. The directory is not listed, because it may be large

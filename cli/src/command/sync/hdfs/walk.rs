@@ -17,11 +17,11 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use super::inode::{Inode, Obstacle};
 use super::omissions::Metadata;
 use super::source::{Source, failure};
-use crate::command::sync::change::{Entry, Kind, Ownership};
-use crate::command::sync::local_side::{Found, joined};
+use crate::command::sync::change::{Entry, Found, Kind, Ownership};
 use crate::error::CommandError;
 use crate::hadoop::rpc::RpcError;
 use crate::transfer::preserve::portable;
+use crate::tree::local_tree::joined;
 use crate::tree::remote_tree::external_sort::{Merge, Sorter};
 
 /// The memory for sorting one directory, enough for about 12,000 entries.
