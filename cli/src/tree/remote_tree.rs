@@ -3,7 +3,9 @@
 pub(crate) mod external_sort;
 mod order;
 
-use doldam_client::{Client, ClientError, ErrorKind, FileStatus};
+use std::future::ready;
+
+use doldam_client::{Client, ClientError, ErrorKind, FileStatus, WalkStream};
 use doldam_proto::path::FsPath;
 use doldam_proto::trash::TRASH_NAME;
 use futures::stream::BoxStream;
@@ -68,7 +70,8 @@ type Entries = BoxStream<'static, Result<FileStatus, CommandError>>;
 
 /// The entries of `folder` in the given order.
 pub(crate) fn entries_of(client: &Client, folder: &FsPath, order: Order) -> Entries {
-    let (entries, folder) = (client.list(folder), folder.clone());
+    let entries = client.list(folder);
+    let folder = folder.clone();
     order
         .sorted(entries.map_err(move |error| CommandError::cluster("list", &folder)(error)))
         .boxed()
@@ -81,7 +84,7 @@ pub(crate) fn entries_of(client: &Client, folder: &FsPath, order: Order) -> Entr
 pub(crate) struct RemoteWalk {
     client: Client,
     start: Option<RemoteEntry>,
-    open: Vec<(FsPath, Entries)>,
+    below: Option<WalkStream<CommandError>>,
     order: Order,
     levels_max: usize,
     shows_trash: bool,
@@ -93,7 +96,7 @@ impl RemoteWalk {
         Self {
             client: client.clone(),
             start: Some(entry),
-            open: Vec::new(),
+            below: None,
             order: Order::default(),
             levels_max: usize::MAX,
             shows_trash: false,
@@ -120,43 +123,42 @@ impl RemoteWalk {
 
     /// The next entry and its level, or `None` at the end. The walk continues after an error.
     pub(crate) async fn next(&mut self) -> Option<Result<(RemoteEntry, usize), CommandError>> {
-        if let Some(entry) = self.start.take() {
-            self.enter(&entry);
-            return Some(Ok((entry, 0)));
-        }
-        loop {
-            let (folder, entries) = self.open.last_mut()?;
-            match entries.next().await {
-                None => drop(self.open.pop()),
-                Some(Err(error)) => {
-                    self.open.pop();
-                    return Some(Err(error));
-                }
-                Some(Ok(status)) if !self.shows_trash && is_trash(folder, &status) => {}
-                Some(Ok(status)) => {
-                    let path = match joined(folder, &status.path) {
-                        Ok(path) => path,
-                        Err(error) => return Some(Err(error)),
-                    };
-                    let level = self.open.len();
-                    let entry = RemoteEntry { path, status };
-                    self.enter(&entry);
-                    return Some(Ok((entry, level)));
-                }
+        let (entry, level) = if let Some(entry) = self.start.take() {
+            self.below = entry.status.is_dir().then(|| self.descendants(entry.path.clone()));
+            (entry, 0)
+        } else {
+            let below = self.below.as_mut()?;
+            match below.next_entry().await? {
+                Ok((path, status)) => (RemoteEntry { path, status }, below.depth()),
+                Err(error) => return Some(Err(error)),
             }
+        };
+        if level >= self.levels_max {
+            self.leave();
         }
+        Some(Ok((entry, level)))
     }
 
     /// Skips the subtree of the directory that was returned last.
     pub(crate) fn leave(&mut self) {
-        self.open.pop();
+        if let Some(below) = &mut self.below {
+            below.skip_directory();
+        }
     }
 
-    fn enter(&mut self, entry: &RemoteEntry) {
-        if entry.status.is_dir() && self.open.len() < self.levels_max {
-            let entries = entries_of(&self.client, &entry.path, self.order);
-            self.open.push((entry.path.clone(), entries));
-        }
+    fn descendants(&self, root: FsPath) -> WalkStream<CommandError> {
+        let client = self.client.clone();
+        let Self { order, shows_trash, .. } = *self;
+        WalkStream::with_listing(root, move |directory| {
+            let directory = directory.clone();
+            let entries = entries_of(&client, &directory, order).try_filter_map(move |status| {
+                let is_shown = shows_trash || !is_trash(&directory, &status);
+                ready(
+                    joined(&directory, &status.path).map(|path| is_shown.then_some((path, status))),
+                )
+            });
+            entries.boxed()
+        })
     }
 }
 
