@@ -129,7 +129,7 @@ pub use erasure::report::{ErasureReport, FileErasure, StripeMember, StripeReport
 pub use erasure::{ErasureOptions, ErasurePolicy, ErasureUsage};
 pub use error::{ClientError, NamenodeFailure, NodeFailure};
 pub use forwarded::{HadoopCallKind, HadoopResponse};
-pub use namespace::attributes::Preserve;
+pub use namespace::attributes::{AppliedAttributes, Preserve, SourceAttributes};
 pub use namespace::entry::{EntryChange, EntryPage, FullEntry, PinnedPath};
 pub use namespace::listing::{ListPage, ListStream};
 pub use namespace::managed::ManagedDirectory;

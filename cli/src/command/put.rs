@@ -397,8 +397,7 @@ impl Store {
         options.progress = Some(progress.advance());
         let is_kept = self.preserve && !is_stdin(&job.source);
         let kept = is_kept.then(|| PreservedAttributes::for_upload(&job.source)).transpose()?;
-        // Keep the file writable by its owner for now: setting its modification time needs that, and so does resuming
-        // the upload.
+        // Keep the file writable by its owner for now, because resuming the upload needs that.
         options.create.permissions = kept.map(|kept| preserve::writable(kept.permissions));
         let report = if let LocalKind::File(bytes) = job.kind {
             options.resume = resume::choose(self.resumes, bytes);
@@ -415,7 +414,7 @@ impl Store {
             self.stream(&job, &options).await?
         };
         if let Some(kept) = kept {
-            kept.set_in_cluster(&self.client, &job.target, &report.status).await?;
+            kept.set_in_cluster(&self.client, &job.target, report.status.clone()).await?;
         }
         progress.done();
         let seconds = self.clock.clock.now().saturating_sub(start).as_secs_f64();
@@ -454,7 +453,7 @@ impl Store {
     async fn finish(&self, target: FsPath, kept: PreservedAttributes) -> Result<(), CommandError> {
         let now = self.client.stat(&target).await;
         let now = now.map_err(CommandError::cluster("stat", &target))?;
-        kept.set_in_cluster(&self.client, &target, &now).await
+        kept.set_in_cluster(&self.client, &target, now).await
     }
 
     /// Uploads a source that can only be read sequentially, such as a pipe or standard input.

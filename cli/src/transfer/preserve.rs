@@ -10,8 +10,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use doldam_client::{Client, ClientError, FileStatus, FsPath, Permissions, RecreatedParents};
-use doldam_proto::permissions::Who;
+use doldam_client::{
+    AppliedAttributes, Client, ClientError, FileStatus, FsPath, Permissions, RecreatedParents,
+    SourceAttributes,
+};
 use doldam_runtime::downloaded_link;
 use doldam_runtime::local_acl::LocalAcl;
 
@@ -81,26 +83,14 @@ impl PreservedAttributes {
         self,
         client: &Client,
         path: &FsPath,
-        now: &FileStatus,
+        now: FileStatus,
     ) -> Result<(), CommandError> {
-        let set_permissions = async |permissions: Permissions| {
-            let set = client.set_permissions(path, permissions).await;
-            set.map_err(CommandError::cluster("set the permissions of", path))
+        let wanted = SourceAttributes {
+            permissions: Some(self.permissions),
+            modified_ms: Some(self.modified_ms),
+            ..SourceAttributes::default()
         };
-        let mut permissions = now.permissions.mode();
-        if now.modified_ms != self.modified_ms {
-            if !permissions.allow(Who::Owner, 2) {
-                // Setting the time requires write permission, even for the owner.
-                permissions = writable(permissions);
-                set_permissions(permissions).await?;
-            }
-            let set = client.set_modified(path, self.modified_ms).await;
-            set.map_err(CommandError::cluster("set the time of", path))?;
-        }
-        if permissions != self.permissions {
-            set_permissions(self.permissions).await?;
-        }
-        Ok(())
+        apply_in_cluster(client, path, now, wanted).await.map(drop)
     }
 
     /// Applies these attributes to the local directory at `path`.
@@ -116,6 +106,20 @@ impl PreservedAttributes {
         });
         set.map_err(CommandError::local("set the permissions and the time of", path))
     }
+}
+
+/// Gives the cluster `path`, whose current status is `now`, the `wanted` attributes.
+///
+/// # Errors
+/// Fails if the cluster refuses a change other than that of the ownership, or is unreachable.
+pub(crate) async fn apply_in_cluster(
+    client: &Client,
+    path: &FsPath,
+    now: FileStatus,
+    wanted: SourceAttributes,
+) -> Result<AppliedAttributes, CommandError> {
+    let applied = Box::pin(client.apply_attributes(path.as_str(), now, wanted)).await;
+    applied.map_err(CommandError::cluster("set the attributes of", path))
 }
 
 /// Limits the `permissions` of the cluster `path` for a copy that does not get its ACL.

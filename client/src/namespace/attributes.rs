@@ -1,9 +1,68 @@
-//! Gives a copy within the cluster the attributes of its source.
+//! Gives a copy the attributes of its source.
+
+use std::collections::BTreeMap;
 
 use crate::{
-    AclChange, Client, ClientError, DirectoryPolicy, ErrorKind, FileStatus, Permissions,
-    PolicyChange, XattrMode,
+    Acl, AclChange, AclEntry, Client, ClientError, DirectoryPolicy, EntryChange, ErrorKind,
+    FileStatus, Permissions, PolicyChange, XattrMode,
 };
+
+/// The attributes that [`Client::apply_attributes`] gives a copy. `None` leaves an attribute unchanged.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SourceAttributes {
+    /// The owner.
+    pub owner: Option<String>,
+    /// The group.
+    pub group: Option<String>,
+    /// The permission bits.
+    pub permissions: Option<Permissions>,
+    /// The entries of the ACL that `permissions` does not hold. They apply only together with it.
+    pub acl: Option<Vec<AclEntry>>,
+    /// The modification time, in milliseconds since the Unix epoch.
+    pub modified_ms: Option<u64>,
+    /// The access time, in milliseconds since the Unix epoch.
+    pub accessed_ms: Option<u64>,
+}
+
+impl SourceAttributes {
+    /// Returns the attributes for a copy that has `group`.
+    #[must_use]
+    pub fn for_group(self, group: &str) -> Self {
+        if self.group.as_ref().is_none_or(|wanted| wanted == group) {
+            self
+        } else {
+            self.for_another_group()
+        }
+    }
+
+    /// Returns the attributes for a copy that cannot have its source's group: the copy's group gets no more than all
+    /// users.
+    #[must_use]
+    pub fn for_another_group(self) -> Self {
+        let Some(permissions) = self.permissions else { return self };
+        let limited =
+            Acl::from_parts(permissions, self.acl.iter().flatten().cloned()).for_another_group();
+        Self {
+            permissions: Some(with_mode_of(&limited, permissions)),
+            acl: self.acl.map(|_| limited.extension().cloned().collect()),
+            ..self
+        }
+    }
+}
+
+/// Returns the permission bits of `acl`, and the sticky bit of `permissions`.
+fn with_mode_of(acl: &Acl, permissions: Permissions) -> Permissions {
+    Permissions::new(permissions.bits() & !0o777 | acl.mode_bits()).unwrap_or(Permissions::PRIVATE)
+}
+
+/// The result of [`Client::apply_attributes`].
+#[derive(Debug)]
+pub struct AppliedAttributes {
+    /// The copy's status afterwards. It may have no content summary or policy.
+    pub status: FileStatus,
+    /// Why the user may not set the owner or the group.
+    pub refusal: Option<ClientError>,
+}
 
 /// The attributes that [`Client::copy_attributes`] copies. Start from a constant, and assign the fields that differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,21 +98,93 @@ impl Preserve {
     };
     /// The same without quotas and storage defaults, which belong to a place in the tree.
     pub const COPY: Self = Self { policy: false, ..Self::RESTORE };
-
-    /// Returns whether a change was made.
-    fn tolerate(self, result: Result<(), ClientError>) -> Result<bool, ClientError> {
-        match result {
-            Err(error) if !self.strict && error.kind() == ErrorKind::Denied => Ok(false),
-            result => result.map(|()| true),
-        }
-    }
 }
 
 impl Client {
+    /// Gives `path`, whose status is `current`, those `wanted` attributes that it lacks. If the user may not set the
+    /// owner or the group, the others are still set, [for the group](SourceAttributes::for_group) that `path` has.
+    ///
+    /// Ownership changes first, then the ACL, and then the permissions and times together. The call can be repeated.
+    ///
+    /// # Errors
+    /// Fails unless the user owns `path` or is a superuser. For the times alone, write permission is enough.
+    pub async fn apply_attributes(
+        &self,
+        path: &str,
+        current: FileStatus,
+        wanted: SourceAttributes,
+    ) -> Result<AppliedAttributes, ClientError> {
+        let AppliedAttributes { mut status, refusal } =
+            self.apply_ownership(path, current, &wanted).await?;
+        let wanted = wanted.for_group(&status.group);
+        if let Some(acl) = self.missing_acl(path, &status, &wanted).await? {
+            self.change_acl(path, &AclChange::Replace(acl.entries().to_vec())).await?;
+            status = self.stat(path).await?;
+        }
+        let change = EntryChange {
+            permissions: wanted
+                .permissions
+                .filter(|wanted| wanted.mode() != status.permissions.mode()),
+            modified_ms: wanted.modified_ms.filter(|wanted| *wanted != status.modified_ms),
+            accessed_ms: wanted.accessed_ms.filter(|wanted| *wanted != status.accessed_ms),
+            ..EntryChange::default()
+        };
+        if change != EntryChange::default() {
+            status = self.change_entry(path, change).await?.status;
+        }
+        Ok(AppliedAttributes { status, refusal })
+    }
+
+    async fn apply_ownership(
+        &self,
+        path: &str,
+        current: FileStatus,
+        wanted: &SourceAttributes,
+    ) -> Result<AppliedAttributes, ClientError> {
+        let mut change = EntryChange {
+            owner: wanted.owner.clone().filter(|owner| *owner != current.owner),
+            group: wanted.group.clone().filter(|group| *group != current.group),
+            ..EntryChange::default()
+        };
+        let mut refusal = None;
+        while change != EntryChange::default() {
+            match self.change_entry(path, change.clone()).await {
+                Ok(entry) => return Ok(AppliedAttributes { status: entry.status, refusal }),
+                Err(error) if error.kind() == ErrorKind::Denied => {
+                    refusal = refusal.or(Some(error));
+                }
+                Err(error) => return Err(error),
+            }
+            // A user who may not change the owner may still change the group, if they are a member of it.
+            if change.owner.take().is_none() {
+                break;
+            }
+        }
+        Ok(AppliedAttributes { status: current, refusal })
+    }
+
+    /// Returns the `wanted` ACL, unless `path`, whose status is `current`, has it apart from the permission bits.
+    ///
+    /// # Errors
+    /// Fails if `path` has an ACL that cannot be read.
+    pub async fn missing_acl(
+        &self,
+        path: &str,
+        current: &FileStatus,
+        wanted: &SourceAttributes,
+    ) -> Result<Option<Acl>, ClientError> {
+        let (Some(permissions), Some(entries)) = (wanted.permissions, &wanted.acl) else {
+            return Ok(None);
+        };
+        let wanted = Acl::from_parts(permissions, entries.iter().cloned());
+        let is_present = self.acl_of(path, current).await?.extension().eq(wanted.extension());
+        Ok((!is_present).then_some(wanted))
+    }
+
     /// Gives `to` the attributes of `from`, whose status is `wanted`. Returns `false` if the user may not set its
     /// owner, group or quotas. A copy with another group grants that group no more than it grants all users.
     ///
-    /// The attributes change one at a time, and the call can be repeated.
+    /// The attributes change in several steps, and the call can be repeated.
     ///
     /// # Errors
     /// Fails unless the user may read `from`, and owns `to` or is a superuser.
@@ -64,56 +195,51 @@ impl Client {
         to: &str,
         preserve: Preserve,
     ) -> Result<bool, ClientError> {
-        let copy = self.stat(to).await?;
-        // Setting times and extended attributes needs write access.
-        let current = Permissions::new(copy.permissions.bits() | 0o200).unwrap_or(copy.permissions);
-        if current != copy.permissions.mode() {
-            self.set_permissions(to, current).await?;
-        }
-        if preserve.xattrs {
-            for (name, value) in self.xattrs(from).await? {
-                self.set_xattr(to, &name, value, XattrMode::Any).await?;
-            }
-        }
-        let has_policy = !preserve.policy
-            || wanted.policy == copy.policy
-            || preserve.tolerate(self.add_policy(to, wanted.policy).await)?;
-        if preserve.times {
-            self.set_modified(to, wanted.modified_ms).await?;
-            if wanted.effective_accessed_ms() > 0 {
-                preserve.tolerate(self.set_accessed(to, wanted.effective_accessed_ms()).await)?;
-            }
-        }
-        let differs = |current: &str, wanted: &str| {
-            preserve.ownership && current != wanted && !wanted.is_empty()
+        let mut copy = self.stat(to).await?;
+        let account = |name: &String| {
+            Some(name.clone()).filter(|name| preserve.ownership && !name.is_empty())
         };
-        let has_group = !differs(&copy.group, &wanted.group)
-            || preserve.tolerate(self.set_owner(to, None, Some(&wanted.group)).await)?;
-        let mut last = copy.permissions.mode();
+        let mut attributes = SourceAttributes {
+            owner: account(&wanted.owner),
+            group: account(&wanted.group),
+            permissions: Some(copy.permissions.mode()),
+            acl: None,
+            modified_ms: preserve.times.then_some(wanted.modified_ms),
+            accessed_ms: Some(wanted.effective_accessed_ms())
+                .filter(|time| preserve.times && *time > 0),
+        };
         if preserve.acl {
             let acl = self.acl_of(from, wanted).await?;
-            let acl = if has_group { acl } else { acl.for_another_group() };
-            last = Permissions::new(wanted.permissions.bits() & !0o777 | acl.mode_bits())
-                .unwrap_or(last);
-            if (wanted.permissions.has_acl() || copy.permissions.has_acl())
-                && self.acl_of(to, &copy).await? != acl
-            {
-                self.change_acl(to, &AclChange::Replace(acl.entries().to_vec())).await?;
-            }
+            attributes.permissions = Some(with_mode_of(&acl, wanted.permissions));
+            attributes.acl = Some(acl.extension().cloned().collect());
         } else if preserve.permissions && copy.permissions.has_acl() {
             // The group bits are the mask of the ACL that the copy inherited.
-            last = wanted.permissions.mode();
+            attributes.permissions = Some(wanted.permissions.mode());
         } else if preserve.permissions {
-            let acl = self.acl_of(from, wanted).await?;
-            let acl = if has_group { acl } else { acl.for_another_group() };
-            last = Permissions::new(acl.limit_mode(wanted.permissions.bits())).unwrap_or(last);
+            let limited = self.acl_of(from, wanted).await?.limit_mode(wanted.permissions.bits());
+            attributes.permissions = Permissions::new(limited).or(attributes.permissions);
         }
-        if last != current {
-            self.set_permissions(to, last).await?;
+        let xattrs = if preserve.xattrs { self.xattrs(from).await? } else { BTreeMap::new() };
+        // Setting an extended attribute needs write access, even for the owner.
+        if !xattrs.is_empty() && copy.permissions.bits() & 0o200 == 0 {
+            let permissions = Permissions::new(copy.permissions.bits() | 0o200);
+            let change = EntryChange { permissions, ..EntryChange::default() };
+            copy.permissions = self.change_entry(to, change).await?.status.permissions;
         }
-        let has_owner = !differs(&copy.owner, &wanted.owner)
-            || preserve.tolerate(self.set_owner(to, Some(&wanted.owner), None).await)?;
-        Ok(has_owner && has_group && has_policy)
+        for (name, value) in xattrs {
+            self.set_xattr(to, &name, value, XattrMode::Any).await?;
+        }
+        let mut refusal = None;
+        if preserve.policy && wanted.policy != copy.policy {
+            match self.add_policy(to, wanted.policy).await {
+                Err(error) if error.kind() == ErrorKind::Denied => refusal = Some(error),
+                added => added?,
+            }
+        }
+        match refusal.or(self.apply_attributes(to, copy, attributes).await?.refusal) {
+            Some(refusal) if preserve.strict => Err(refusal),
+            refusal => Ok(refusal.is_none()),
+        }
     }
 
     /// Sets the storage defaults, and then the quotas, which need a superuser.

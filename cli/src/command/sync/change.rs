@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use doldam_client::{FileDigest, Permissions};
+use doldam_client::{FileDigest, Permissions, SourceAttributes};
 use serde::Serialize;
 
 use super::hdfs::Origin;
@@ -86,6 +86,17 @@ impl Entry {
 
     pub(super) fn is_dir(&self) -> bool {
         self.kind == Kind::Directory
+    }
+
+    /// Returns the attributes for a copy of this entry. Without `preserve`, that is only the modification time, which
+    /// spares the next sync from reading the content.
+    pub(super) fn attributes(&self, preserve: bool) -> SourceAttributes {
+        let from_hdfs = self.origin.as_ref().map(|origin| origin.attributes(&self.ownership));
+        SourceAttributes {
+            permissions: preserve.then_some(self.permissions),
+            modified_ms: Some(self.modified_ms),
+            ..from_hdfs.unwrap_or_default()
+        }
     }
 
     /// Whether size and modification time suggest that two files have the same content.

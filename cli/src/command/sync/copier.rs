@@ -220,7 +220,7 @@ impl Copier {
         if self.preserve && self.roots.towards == TargetSide::Cluster {
             let (client, path) = (&self.roots.client, self.roots.remote_path(&source.relative)?);
             let now = client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
-            preserved(source).set_in_cluster(client, &path, &now).await?;
+            preserved(source).set_in_cluster(client, &path, now).await?;
             return Ok(action);
         }
         if time_differs {
@@ -287,7 +287,7 @@ impl Copier {
         growth::warn(&self.messages, &local, prefix);
         self.shortfalls.note(client, remote.as_str(), &report).await;
         if self.preserve {
-            preserved(source).set_in_cluster(client, &remote, &report.status).await?;
+            preserved(source).set_in_cluster(client, &remote, report.status.clone()).await?;
         } else {
             self.set_time(source).await?;
         }

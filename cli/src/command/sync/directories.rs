@@ -144,7 +144,7 @@ pub(super) async fn finish(
             let path = roots.remote_path(relative)?;
             let now =
                 roots.client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
-            kept.set_in_cluster(&roots.client, &path, &now).await
+            kept.set_in_cluster(&roots.client, &path, now).await
         }
         TargetSide::ThisMachine => {
             let path = roots.local_path(relative);

@@ -4,7 +4,6 @@
 //! changes. An *obstacle* is a reason why an entry cannot be copied. An *omission* is metadata that is missing from an
 //! entry's copy. Both make the command fail.
 
-mod attributes;
 mod content;
 mod importer;
 mod inode;

@@ -2,9 +2,8 @@
 
 use std::rc::Rc;
 
-use doldam_client::{Client, FileStatus, FsPath, Permissions, WriteOptions};
+use doldam_client::{Client, FileStatus, FsPath, Permissions, SourceAttributes, WriteOptions};
 
-use super::attributes::{acl_change, preserved, set_ownership};
 use super::content::{Reader, Uploader};
 use super::omissions::{Metadata, Omissions};
 use super::source::Source;
@@ -17,7 +16,7 @@ use crate::config::Settings;
 use crate::error::CommandError;
 use crate::output::progress::{Advance, Progress};
 use crate::session::Session;
-use crate::transfer::preserve::{portable, writable};
+use crate::transfer::preserve::{apply_in_cluster, portable, writable};
 use crate::transfer::resume::LeaseWait;
 use crate::transfer::shortfalls::Shortfalls;
 
@@ -148,8 +147,7 @@ impl Importer {
         }
         let (report, saved_bytes) = stored?;
         self.shortfalls.note(&self.client, path.as_str(), &report).await;
-        self.set_accessed(source, path).await?;
-        self.set_attributes(source, path, report.status).await?;
+        self.set_attributes(source, path, report.status, source.attributes(true)).await?;
         Ok(saved_bytes)
     }
 
@@ -160,8 +158,15 @@ impl Importer {
         target: &Entry,
         path: &FsPath,
     ) -> Result<Action, CommandError> {
-        let acl_differs = (source.has_acl || target.has_acl)
-            && acl_change(&self.client, path, source, &self.stat(path).await?).await?.is_some();
+        let mut wanted = source.attributes(true);
+        let acl_differs = (source.has_acl || target.has_acl) && {
+            let now = self.stat(path).await?;
+            let missing = self
+                .client
+                .missing_acl(path.as_str(), &now, &wanted.clone().for_group(&now.group))
+                .await;
+            missing.map_err(CommandError::cluster("read the ACL of", path))?.is_some()
+        };
         let action = |owner_differs, permissions, modified_ms| {
             if owner_differs {
                 Action::Owner
@@ -179,19 +184,18 @@ impl Importer {
             return Ok(planned);
         }
         let before = self.stat(path).await?;
-        let mut now = before.clone();
-        if source.is_dir() {
-            // Set only the owner and group here. `finish_directory` sets the other attributes later, and also reports
-            // if changing the owner was denied.
-            set_ownership(&self.client, path, source, &mut now).await?;
+        wanted.accessed_ms.take_if(|_| source.modified_ms == target.modified_ms);
+        let now = if source.is_dir() {
+            // `finish_directory` sets the other attributes later, and also reports if changing the owner was denied.
+            let SourceAttributes { owner, group, .. } = wanted;
+            let ownership = SourceAttributes { owner, group, ..SourceAttributes::default() };
+            apply_in_cluster(&self.client, path, before.clone(), ownership).await?.status
         } else {
-            if source.modified_ms != target.modified_ms {
-                self.set_accessed(source, path).await?;
-            }
-            now = self.set_attributes(source, path, now).await?;
-        }
+            self.set_attributes(source, path, before.clone(), wanted).await?
+        };
         let owner_changed = (&now.owner, &now.group) != (&before.owner, &before.group);
-        Ok(action(owner_changed, preserved(source, &now).permissions, source.modified_ms))
+        let permissions = source.attributes(true).for_group(&now.group).permissions;
+        Ok(action(owner_changed, permissions.unwrap_or(source.permissions), source.modified_ms))
     }
 
     /// Creates the target directory if necessary, and gives its owner full access so that it can be filled. Returns the
@@ -222,38 +226,25 @@ impl Importer {
         source: &Entry,
     ) -> Result<(), CommandError> {
         let path = cluster_path(&self.inspector.target, &source.relative)?;
-        self.set_attributes(source, &path, self.stat(&path).await?).await.map(drop)
+        self.set_attributes(source, &path, self.stat(&path).await?, source.attributes(true))
+            .await
+            .map(drop)
     }
 
-    /// Copies the owner, group, permissions, ACL and modification time of `source` to `path`. `now` is the current
-    /// status of `path`, and is returned with the new owner and group.
+    /// Gives `path`, whose status is `now`, the `wanted` attributes of `source`. Returns its new status.
     async fn set_attributes(
         &self,
         source: &Entry,
         path: &FsPath,
-        mut now: FileStatus,
+        now: FileStatus,
+        wanted: SourceAttributes,
     ) -> Result<FileStatus, CommandError> {
-        if let Some(refusal) = set_ownership(&self.client, path, source, &mut now).await? {
+        let applied = apply_in_cluster(&self.client, path, now, wanted).await?;
+        if let Some(refusal) = applied.refusal {
             let uri = self.inspector.source.uri(&source.relative);
             self.omissions.report(Metadata::Owners, &uri, &refusal.to_string());
         }
-        if let Some(change) = acl_change(&self.client, path, source, &now).await? {
-            let changed = self.client.change_acl(path, &change).await;
-            changed.map_err(CommandError::cluster("set the ACL of", path))?;
-            now = self.stat(path).await?;
-        }
-        preserved(source, &now).set_in_cluster(&self.client, path, &now).await?;
-        Ok(now)
-    }
-
-    /// Copies the access time of `source`. Access times are never compared, because reading the source changes them.
-    async fn set_accessed(&self, source: &Entry, path: &FsPath) -> Result<(), CommandError> {
-        let accessed_ms = source.origin.as_ref().map_or(0, |origin| origin.inode.accessed_ms);
-        if accessed_ms == 0 {
-            return Ok(());
-        }
-        let set = self.client.set_accessed(path, accessed_ms).await;
-        set.map_err(CommandError::cluster("set the access time of", path))
+        Ok(applied.status)
     }
 
     async fn set_permissions(&self, path: &FsPath, bits: Permissions) -> Result<(), CommandError> {

@@ -8,7 +8,7 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use doldam_client::{Acl, AclEntry, FsPath};
+use doldam_client::{Acl, AclEntry, FsPath, Permissions, SourceAttributes};
 use doldam_hadoop::convert::acl_entries;
 use doldam_proto::account::check_account;
 use doldam_proto::trash::TRASH_NAME;
@@ -39,6 +39,20 @@ pub(in crate::command::sync) struct Origin {
     pub(super) acl: Option<Vec<AclEntry>>,
     /// The metadata that the copy will lack, and why.
     pub(super) omissions: Vec<(Metadata, String)>,
+}
+
+impl Origin {
+    /// Returns the attributes that only a source in HDFS preserves.
+    pub(in crate::command::sync) fn attributes(&self, ownership: &Ownership) -> SourceAttributes {
+        SourceAttributes {
+            owner: ownership.owner.clone(),
+            group: ownership.group.clone(),
+            acl: self.acl.clone(),
+            accessed_ms: Some(self.inode.accessed_ms)
+                .filter(|time| *time > 0 && !self.inode.is_dir),
+            ..SourceAttributes::default()
+        }
+    }
 }
 
 /// Converts HDFS inodes into entries with the attributes that their copies should have.
@@ -102,7 +116,11 @@ impl Inspector {
             ownership = Ownership { owner: valid(&inode.owner), group: valid(&inode.group) };
             omissions.extend(refused.map(|why| (Metadata::Owners, why)));
             if ownership.group.is_none() {
-                (mode, acl) = for_another_group(mode, acl);
+                let permissions = Some(portable(mode, true));
+                let limited = SourceAttributes { permissions, acl, ..SourceAttributes::default() }
+                    .for_another_group();
+                mode = limited.permissions.map_or(mode, Permissions::bits);
+                acl = limited.acl;
             }
         }
         omissions.retain(|(metadata, _)| !self.ignored.contains(metadata));
@@ -125,17 +143,6 @@ impl Inspector {
         }
         self.target.join(relative).err().map(|why| Obstacle::Name(why.to_string()))
     }
-}
-
-/// Restricts `mode` and `acl` for a copy that could not be given its source's group: the copy's group gets no more
-/// permissions than other users have.
-pub(super) fn for_another_group(
-    mode: u32,
-    acl: Option<Vec<AclEntry>>,
-) -> (u32, Option<Vec<AclEntry>>) {
-    let limited =
-        Acl::from_parts(portable(mode, true), acl.iter().flatten().cloned()).for_another_group();
-    (mode & !0o777 | limited.mode_bits(), acl.map(|_| limited.extension().cloned().collect()))
 }
 
 /// A depth-first walk of the HDFS source. For each directory level, it holds the sorted listing and one batch of
