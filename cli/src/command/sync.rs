@@ -1,7 +1,7 @@
 //! `sync`: makes a target directory match a source directory. At least one of them is in the cluster.
 
+mod applier;
 mod change;
-mod copier;
 mod directories;
 mod empty_source;
 mod endpoints;
@@ -10,9 +10,10 @@ mod hdfs;
 mod list_file;
 mod merge;
 mod plan;
-mod route;
 mod rules;
 mod selection;
+mod source;
+mod target;
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -38,7 +39,7 @@ use hdfs::Metadata;
 pub(crate) use hdfs::is_hdfs_source;
 use merge::{Merge, Side};
 use plan::Plan;
-use route::Connected;
+use source::Connected;
 
 /// Synchronise a directory to or from the cluster, or copy one from HDFS.
 ///
@@ -229,7 +230,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
         session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
     let Connected { route, source, target } =
-        route::connect(session, &settings, &args, &filter).await?;
+        source::connect(session, &settings, &args, &filter).await?;
     let (route, existing) = (Rc::new(route), target.side().await?);
     if existing.is_some() && args.delete && !args.allow_empty_source {
         Box::pin(empty_source::refuse(&route, &target, &filter, &args)).await?;

@@ -7,10 +7,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::rc::Rc;
 
+use super::applier::Roots;
 use super::change::Entry;
-use super::copier::Roots;
-use super::endpoints::{TargetSide, refuse_links};
-use super::route::{Pending, Route};
+use super::endpoints::TargetSide;
+use super::source::{Pending, Route};
+use super::target::refuse_links;
 use crate::error::CommandError;
 use crate::transfer::new_directory::{self, fillable};
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};

@@ -6,10 +6,10 @@
 use std::path::Path;
 
 use super::SyncArgs;
-use super::endpoints::Target;
 use super::filter::Filter;
 use super::merge::Side;
-use super::route::Route;
+use super::source::Route;
+use super::target::Target;
 use crate::error::CommandError;
 
 /// Fails if the source has no file to copy, and the target has one that would be deleted. Each walk ends at its first

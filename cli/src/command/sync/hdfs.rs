@@ -5,14 +5,14 @@
 //! entry's copy. Both make the command fail.
 
 mod content;
-mod importer;
 mod inode;
 mod omissions;
 mod source;
+mod tree;
 mod walk;
 
-pub(super) use importer::Importer;
 pub(super) use omissions::Metadata;
 pub(super) use source::Source;
 pub(crate) use source::is_source as is_hdfs_source;
+pub(super) use tree::Importer;
 pub(super) use walk::{HdfsSide, Origin};

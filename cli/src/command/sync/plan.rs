@@ -10,9 +10,9 @@ use futures::stream::{self, Stream};
 
 use super::change::{Change, Entry, Kind, Step};
 use super::directories::{Directories, descent};
-use super::endpoints::Target;
 use super::merge::{Merge, Place, ReadFailure};
-use super::route::Route;
+use super::source::Route;
+use super::target::Target;
 use super::{Counts, SyncArgs};
 use crate::error::CommandError;
 use crate::output::progress::Progress;

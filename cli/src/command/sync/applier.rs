@@ -12,7 +12,8 @@ use doldam_client::{
 
 use super::SyncArgs;
 use super::change::{Action, ChangeRecord, Entry, Kind};
-use super::endpoints::{Root, TargetSide, cluster_path, refuse_links};
+use super::endpoints::{Root, TargetSide, cluster_path};
+use super::target::refuse_links;
 use crate::command::put::write_options;
 use crate::config::Settings;
 use crate::error::CommandError;

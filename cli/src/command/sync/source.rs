@@ -1,10 +1,11 @@
 //! The two ways in which a sync copies: between this machine and the cluster, or from HDFS into the cluster.
 
+use super::applier::{Copier, Roots};
 use super::change::{Action, Change, ChangeRecord, Entry};
-use super::copier::{Copier, Roots};
-use super::endpoints::{Root, Target, TargetSide};
+use super::endpoints::{Root, TargetSide};
 use super::hdfs::{Importer, Source};
 use super::merge::Side;
+use super::target::Target;
 use super::{SyncArgs, directories, filter, find_ends};
 use crate::config::Settings;
 use crate::error::CommandError;
