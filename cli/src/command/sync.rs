@@ -31,7 +31,8 @@ use crate::output::summary::Summary;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::transfer::{self, SLOTS_DEFAULT, preserve};
-use change::{Action, ChangeRecord, Step};
+use applier::Applier;
+use change::{Action, ChangeRecord};
 use directories::Directories;
 use endpoints::TargetSide;
 use filter::Filter;
@@ -39,7 +40,6 @@ use hdfs::Metadata;
 pub(crate) use hdfs::is_hdfs_source;
 use merge::{Merge, Side};
 use plan::Plan;
-use source::Connected;
 
 /// Synchronise a directory to or from the cluster, or copy one from HDFS.
 ///
@@ -195,7 +195,8 @@ struct Counts {
 impl Counts {
     /// Reports the deletions that were not made, and returns those that are failures.
     fn report(&self, messages: &Messages) -> Tally {
-        let (mut tally, kept) = (Tally::default(), self.over_limit.load(Ordering::Relaxed));
+        let mut tally = Tally::default();
+        let kept = self.over_limit.load(Ordering::Relaxed);
         if kept > 0 {
             tally.add_failure(ExitCode::Partial);
             messages.error(&CommandError::request(
@@ -229,16 +230,17 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let mut settings =
         session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
-    let Connected { route, source, target } =
-        source::connect(session, &settings, &args, &filter).await?;
-    let (route, existing) = (Rc::new(route), target.side().await?);
+    let (source, target) = source::connect(session, &settings, &args, &filter).await?;
+    let entries = source.side().await?;
+    let existing = target.side().await?;
     if existing.is_some() && args.delete && !args.allow_empty_source {
-        Box::pin(empty_source::refuse(&route, &target, &filter, &args)).await?;
+        Box::pin(empty_source::refuse(&source, &target, &filter, &args)).await?;
     }
+    let applier = Rc::new(Applier::new(session, &settings, source, target, &args));
     if existing.is_none() && !args.dry_run {
-        route.create_directory("", None).await?;
+        applier.create_directory("", None).await?;
     }
-    let merge = Merge::new(source, existing.unwrap_or(Side::Nothing), Rc::clone(&filter));
+    let merge = Merge::new(entries, existing.unwrap_or(Side::Nothing), Rc::clone(&filter));
     let counts = Arc::new(Counts::default());
     session.progress.start("sync");
     if !args.dry_run {
@@ -246,35 +248,29 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     }
     let (stack, filling) = preserve::way();
     let mut open =
-        (args.preserve && !args.dry_run).then_some(Directories::new(Rc::clone(&route), stack));
+        (args.preserve && !args.dry_run).then_some(Directories::new(Rc::clone(&applier), stack));
     if let Some(open) = &mut open {
         open.enter("").await?;
     }
-    let plan = Plan::new(Rc::clone(&route), target, merge, open, &args, &counts);
+    let plan = Plan::new(Rc::clone(&applier), merge, open, &args, &counts);
     let jobs = plan.into_jobs(session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let slots = args.bandwidth().map_or(slots, |limit| slots.min(limit.streams_max()));
     let messages = session.messages.clone();
     let tells = session.output.is_json() || args.dry_run || session.global.verbose > 0;
-    let (mut totals, output) = (Totals::default(), &mut session.output);
+    let mut totals = Totals::default();
+    let output = &mut session.output;
     let transferred = Box::pin(transfer::run_all(
         &messages,
         slots,
         jobs,
-        |Step { change, inside }| {
-            let applied = route.apply(change);
-            async move {
-                let record = applied.await;
-                drop(inside);
-                record
-            }
-        },
+        |step| applier.apply(step),
         |record: ChangeRecord| {
             totals.add(&record);
             if tells && record.action != Action::None { output.line(&record) } else { Ok(()) }
         },
     ));
-    let finish = async |directory| route.finish_directory(directory).await;
+    let finish = async |directory| applier.finish_directory(directory).await;
     let mut tally = preserve::finish_beside(transferred, filling, &messages, &finish).await?;
     let up_to_date = counts.up_to_date.load(Ordering::Relaxed);
     if up_to_date > 0 {
@@ -283,11 +279,12 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     }
     session.progress.finish();
     session.shortfalls.warn(&messages);
-    let omitted = counts.report(&messages).plus(route.finish());
+    let omitted = counts.report(&messages).plus(applier.source.report_omissions());
     tally = tally.plus(filter.report_missing(&messages));
     if !session.output.is_json() && !session.global.quiet {
         let up_to_date = totals.up_to_date + up_to_date;
-        let (failed, seconds) = (tally.failed(), session.seconds_since(start));
+        let failed = tally.failed();
+        let seconds = session.seconds_since(start);
         session.output.text(&totals.tell(args.dry_run, up_to_date, seconds, failed))?;
     }
     Ok(tally.plus(omitted).exit_code())
@@ -300,7 +297,8 @@ fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, TargetSide)
             CommandError::request(format!("{typed}: {why}"), "write a cluster path as :/PATH")
         })
     };
-    let (from, to) = (local(source)?, local(target)?);
+    let from = local(source)?;
+    let to = local(target)?;
     match (source.strip_prefix(':'), target.strip_prefix(':')) {
         (None, Some(remote)) => Ok((from, remote_path(remote)?, TargetSide::Cluster)),
         (Some(remote), None) => Ok((to, remote_path(remote)?, TargetSide::ThisMachine)),
@@ -341,7 +339,8 @@ impl Totals {
     }
 
     fn tell(&self, dry_run: bool, up_to_date: u64, seconds: f64, failed: u64) -> String {
-        let (files, bytes) = (self.copied, self.copied_bytes);
+        let files = self.copied;
+        let bytes = self.copied_bytes;
         let done = if dry_run {
             format!("would copy {}, {}", counted(files, "file", "files"), human_bytes(bytes))
         } else {

@@ -1,69 +1,35 @@
-//! Brings one file of a sync's target up to date: its content, modification time and, with `--preserve`, permissions.
+//! Applies the planner's changes: brings the content and attributes of one entry of the target up to date.
 
-use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::path::Path;
 
 use doldam_client::{
-    Client, FileDigest, FsPath, GetOptions, Permissions, PutOptions, Resume, WriteOptions,
-    local_digest,
+    AppliedAttributes, Client, FsPath, GetOptions, Permissions, PutOptions, Resume,
+    SourceAttributes, WriteOptions, WriteReport,
 };
+use futures::future::LocalBoxFuture;
 
 use super::SyncArgs;
-use super::change::{Action, ChangeRecord, Entry, Kind};
-use super::endpoints::{Root, TargetSide, cluster_path};
-use super::target::refuse_links;
+use super::change::{Action, Change, ChangeRecord, Entry, Kind, Ownership, Step};
+use super::endpoints::{Root, cluster_path};
+use super::source::SourceTree;
+use super::target::{Target, refuse_links, set_permissions};
 use crate::command::put::write_options;
 use crate::config::Settings;
 use crate::error::CommandError;
 use crate::output::messages::Messages;
 use crate::output::progress::{Advance, Progress};
 use crate::session::Session;
-use crate::transfer::preserve::{
-    PreservedAttributes, without_cluster_acl, without_local_acl, writable,
-};
+use crate::transfer::growth;
+use crate::transfer::new_directory::fillable;
+use crate::transfer::preserve::{apply_in_cluster, writable};
 use crate::transfer::resume::{LeaseWait, choose};
 use crate::transfer::shortfalls::Shortfalls;
-use crate::transfer::{growth, links};
 use crate::tree::local_tree::below;
 
-/// The two directories of a sync.
-#[derive(Clone)]
-pub(super) struct Roots {
-    pub(super) client: Client,
-    pub(super) local: PathBuf,
-    pub(super) remote: FsPath,
-    pub(super) towards: TargetSide,
-}
-
-impl Roots {
-    pub(super) fn source(&self) -> Root {
-        match self.towards {
-            TargetSide::Cluster => Root::ThisMachine(self.local.clone()),
-            TargetSide::ThisMachine => Root::Cluster(self.remote.clone()),
-        }
-    }
-
-    pub(super) fn target(&self) -> Root {
-        match self.towards {
-            TargetSide::Cluster => Root::Cluster(self.remote.clone()),
-            TargetSide::ThisMachine => Root::ThisMachine(self.local.clone()),
-        }
-    }
-
-    pub(super) fn local_path(&self, relative: &str) -> PathBuf {
-        below(&self.local, relative)
-    }
-
-    pub(super) fn remote_path(&self, relative: &str) -> Result<FsPath, CommandError> {
-        cluster_path(&self.remote, relative)
-    }
-}
-
-/// Applies the planner's changes for a sync between this machine and the cluster.
-pub(super) struct Copier {
-    roots: Roots,
+/// Makes entries of `target` equal to those of `source`.
+pub(super) struct Applier {
+    pub(super) source: SourceTree,
+    pub(super) target: Target,
     checksum: bool,
     dry_run: bool,
     preserve: bool,
@@ -75,11 +41,12 @@ pub(super) struct Copier {
     shortfalls: Shortfalls,
 }
 
-impl Copier {
+impl Applier {
     pub(super) fn new(
         session: &Session,
         settings: &Settings,
-        roots: Roots,
+        source: SourceTree,
+        target: Target,
         args: &SyncArgs,
     ) -> Self {
         let SyncArgs { checksum, dry_run, preserve, .. } = *args;
@@ -87,10 +54,12 @@ impl Copier {
         let mut put = PutOptions { create, ..PutOptions::default() };
         let mut get = GetOptions { overwrite: true, preserve, ..GetOptions::default() };
         if let Some(parallel) = args.bandwidth().map(|_| 1).or(settings.parallel) {
-            (put.parallel, get.parallel) = (parallel, parallel);
+            put.parallel = parallel;
+            get.parallel = parallel;
         }
         Self {
-            roots,
+            source,
+            target,
             checksum,
             dry_run,
             preserve,
@@ -103,232 +72,246 @@ impl Copier {
         }
     }
 
-    pub(super) fn roots(&self) -> &Roots {
-        &self.roots
-    }
-
-    /// Returns the permissions that `--preserve` gives a copy of `source`, which does not get its ACL.
-    pub(super) async fn permissions_of_copy(
-        &self,
-        source: &Entry,
-    ) -> Result<Permissions, CommandError> {
-        match self.roots.towards {
-            TargetSide::Cluster if self.preserve && source.kind != Kind::Link => {
-                without_local_acl(&self.roots.local_path(&source.relative), source.permissions)
-            }
-            TargetSide::ThisMachine if self.preserve && source.has_acl => {
-                let path = self.roots.remote_path(&source.relative)?;
-                without_cluster_acl(&self.roots.client, &path, source.permissions).await
-            }
-            TargetSide::Cluster | TargetSide::ThisMachine => Ok(source.permissions),
-        }
-    }
-
-    /// Updates `target` to match `source`, unless this is a dry run.
-    pub(super) async fn apply(
-        &self,
-        source: Entry,
-        target: Option<Entry>,
-    ) -> Result<ChangeRecord, CommandError> {
-        let record = |action, (bytes, saved_bytes)| ChangeRecord {
-            action,
-            path: source.relative.clone(),
-            bytes,
-            saved_bytes,
+    /// Applies the change of `step`, unless this is a dry run, and returns its record.
+    pub(super) async fn apply(&self, step: Step) -> Result<ChangeRecord, CommandError> {
+        // The guard lives until the change is done.
+        let Step { change, inside: _inside } = step;
+        let (source, target) = match change {
+            Change::Deleted(target) => return Ok(record(Action::Delete, &target)),
+            Change::Copy { source, target } => (source, target),
         };
-        if source.is_dir() {
-            // A directory's permissions are set later, when all its contents are done.
-            return Ok(record(Action::Mode, (0, 0)));
+        if let Some(target) = target.as_ref().filter(|_| source.is_dir()) {
+            return Ok(record(self.update(&source, target).await?, &source));
         }
         let progress = self.progress.start_file(&source.relative, Some(source.bytes));
         let done = match &target {
-            _ if source.kind == Kind::Link => {
-                record(self.link(&source, target.as_ref()).await?, (0, 0))
-            }
             Some(target) if self.has_same_content(&source, target).await? => {
                 progress.advance()(source.bytes);
-                record(self.update_attributes(&source, target).await?, (source.bytes, 0))
+                record(self.update(&source, target).await?, &source)
             }
-            _ if self.dry_run => record(Action::Copy, (source.bytes, 0)),
+            _ if self.dry_run => record(Action::Copy, &source),
             _ => {
-                record(Action::Copy, self.copy(&source, target.as_ref(), progress.advance()).await?)
+                let (bytes, saved_bytes) =
+                    self.copy(&source, target.as_ref(), progress.advance()).await?;
+                ChangeRecord { bytes, saved_bytes, ..record(Action::Copy, &source) }
             }
         };
         progress.done();
         Ok(done)
     }
 
-    /// Copies the symbolic link `source`, unless the link `target` is equal to it.
-    async fn link(&self, source: &Entry, target: Option<&Entry>) -> Result<Action, CommandError> {
-        let relative = source.relative.as_str();
-        let exists = target.is_some();
-        let client = &self.roots.client;
-        let local = self.roots.local_path(relative);
-        let remote = self.roots.remote_path(relative)?;
-        if let Some(listed) = target.and_then(|target| target.digest.or(source.digest))
-            && links::read_local(&local).is_ok_and(|text| FileDigest::of_link(&text) == listed)
-        {
-            return Ok(Action::None);
-        }
-        match self.roots.towards {
-            _ if self.dry_run => {}
-            TargetSide::Cluster => {
-                let text = links::read_local(&local)?;
-                let created = links::create_in_cluster(client, &text, &remote, exists).await;
-                created.map_err(CommandError::cluster("store", &remote))?;
-            }
-            TargetSide::ThisMachine => {
-                let text = links::read_in_cluster(client, &remote).await?;
-                // Nothing is awaited from here on, so no other job can create a link after the check.
-                let parent = relative.rsplit_once('/').map_or("", |(parent, _)| parent);
-                refuse_links(&self.roots.local, parent)?;
-                links::create_local(&text, &local, exists)?;
-            }
-        }
-        Ok(Action::Copy)
-    }
-
     async fn has_same_content(&self, source: &Entry, target: &Entry) -> Result<bool, CommandError> {
         if !self.checksum && source.looks_like(target) {
             return Ok(true);
         }
-        let Some(digest) = source.digest.or(target.digest).filter(|_| source.bytes == target.bytes)
-        else {
+        // One of the two is in the cluster. Without its digest, reading the other is pointless.
+        if source.bytes != target.bytes || source.digest.or(target.digest).is_none() {
             return Ok(false);
-        };
-        let path = self.roots.local_path(&source.relative);
-        let local = local_digest(&path).await;
-        Ok(local.map_err(CommandError::cluster("compare", path.display()))? == digest)
+        }
+        Ok(self.source.digest(source).await? == self.target.root.digest(target).await?)
     }
 
-    /// Updates the time and permissions of a file whose content is up to date.
-    async fn update_attributes(
-        &self,
-        source: &Entry,
-        target: &Entry,
-    ) -> Result<Action, CommandError> {
-        let time_differs = source.modified_ms != target.modified_ms;
-        let action = if self.preserve && source.permissions != target.permissions {
-            Action::Mode
-        } else if time_differs {
-            Action::Time
-        } else {
+    /// Updates the attributes of a directory, or of a file whose content is up to date.
+    async fn update(&self, source: &Entry, target: &Entry) -> Result<Action, CommandError> {
+        if source.kind == Kind::Link {
             return Ok(Action::None);
+        }
+        let wanted = source.attributes(self.preserve);
+        let time_differs = !source.is_dir() && source.modified_ms != target.modified_ms;
+        let acl_differs = (source.has_acl || target.has_acl)
+            && self.target.lacks_acl(&source.relative, wanted.clone()).await?;
+        let action = |owner_differs, wanted: &SourceAttributes| {
+            if owner_differs {
+                Action::Owner
+            } else if acl_differs
+                || wanted.permissions.is_some_and(|wanted| wanted != target.permissions)
+            {
+                Action::Mode
+            } else if time_differs {
+                Action::Time
+            } else {
+                Action::None
+            }
         };
-        if self.dry_run {
-            return Ok(action);
+        let planned = action(!source.ownership.is_met_by(&target.ownership), &wanted);
+        if self.dry_run || planned == Action::None || (source.is_dir() && planned == Action::Mode) {
+            return Ok(planned);
         }
-        if self.preserve && self.roots.towards == TargetSide::Cluster {
-            let (client, path) = (&self.roots.client, self.roots.remote_path(&source.relative)?);
-            let now = client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
-            preserved(source).set_in_cluster(client, &path, now).await?;
-            return Ok(action);
+        let step = if source.is_dir() {
+            // `finish_directory` sets the other attributes, and also reports if changing the owner was denied.
+            let SourceAttributes { owner, group, .. } = wanted.clone();
+            SourceAttributes { owner, group, ..SourceAttributes::default() }
+        } else {
+            // Access times are never compared, because reading the source changes them.
+            SourceAttributes {
+                accessed_ms: wanted.accessed_ms.filter(|_| time_differs),
+                ..wanted.clone()
+            }
+        };
+        let Some(applied) = self.target.set_attributes(source, step).await? else {
+            return Ok(planned);
+        };
+        if !source.is_dir() {
+            self.report_refusal(source, &applied);
         }
-        if time_differs {
-            self.set_time(source).await?;
-        }
-        if action == Action::Mode {
-            let path = self.roots.local_path(&source.relative);
-            let set =
-                fs::set_permissions(&path, fs::Permissions::from_mode(source.permissions.bits()));
-            set.map_err(CommandError::local("set the permissions of", &path))?;
-        }
-        Ok(action)
+        let group = applied.status.group;
+        let wanted = wanted.for_group(&group);
+        let ownership = Ownership { owner: Some(applied.status.owner), group: Some(group) };
+        Ok(action(planned == Action::Owner && ownership != target.ownership, &wanted))
     }
 
-    /// Copies a file. Returns its length, and how many of its bytes an earlier attempt had transferred.
+    fn report_refusal(&self, source: &Entry, applied: &AppliedAttributes) {
+        if let (SourceTree::Hdfs(tree), Some(refusal)) = (&self.source, &applied.refusal) {
+            tree.report_ownership(source, refusal);
+        }
+    }
+
+    /// Copies a file or link. Returns its length, and how many of its bytes an earlier attempt had transferred.
     async fn copy(
         &self,
         source: &Entry,
         target: Option<&Entry>,
         advance: Advance,
     ) -> Result<(u64, u64), CommandError> {
-        // Resuming takes extra requests, which are not worthwhile for small files.
-        let resume = match choose(false, source.bytes) {
-            Resume::Never => Resume::Never,
-            Resume::Later | Resume::Now => Resume::Now,
-        };
-        match self.roots.towards {
-            TargetSide::Cluster => {
-                let options = PutOptions { resume, progress: Some(advance), ..self.put.clone() };
-                self.upload(source, target, options).await
+        let relative = source.relative.as_str();
+        match (&self.source, &self.target.root) {
+            (SourceTree::Native { root, .. }, _) if source.kind == Kind::Link => {
+                let text = root.read_link(relative).await?;
+                self.target.create_link(relative, &text, target.is_some()).await.map(|()| (0, 0))
             }
-            TargetSide::ThisMachine => {
-                let options = GetOptions { resume, progress: Some(advance), ..self.get.clone() };
-                self.download(source, options).await
+            (
+                SourceTree::Native { root: Root::Cluster(client, from), .. },
+                Root::ThisMachine(to),
+            ) => {
+                let path = cluster_path(from, relative)?;
+                refuse_links(to, relative)?;
+                let options = GetOptions {
+                    resume: resumption(source),
+                    progress: Some(advance),
+                    ..self.get.clone()
+                };
+                let report = client.get_file(&path, &below(to, relative), options).await;
+                let report = report.map_err(CommandError::cluster("get", &path))?;
+                if !self.preserve {
+                    self.target.set_attributes(source, source.attributes(false)).await?;
+                }
+                Ok((report.status.length, report.kept_bytes))
             }
+            (
+                SourceTree::Native { root: Root::ThisMachine(from), .. },
+                Root::Cluster(client, to),
+            ) => {
+                let path = cluster_path(to, relative)?;
+                let local = below(from, relative);
+                let upload = self.upload(client, source, &local, &path, advance);
+                self.store(client, source, target, &path, Box::pin(upload)).await
+            }
+            (SourceTree::Hdfs(tree), Root::Cluster(client, to)) => {
+                let path = cluster_path(to, relative)?;
+                self.store(
+                    client,
+                    source,
+                    target,
+                    &path,
+                    Box::pin(tree.upload(source, &path, advance)),
+                )
+                .await
+            }
+            _ => unreachable!("exactly one end of a sync is in the cluster"),
         }
     }
 
+    /// Uploads the `local` file. Also returns how many of its bytes an earlier attempt had transferred.
     async fn upload(
         &self,
+        client: &Client,
+        source: &Entry,
+        local: &Path,
+        path: &FsPath,
+        advance: Advance,
+    ) -> Result<(WriteReport, u64), CommandError> {
+        let mut options =
+            PutOptions { resume: resumption(source), progress: Some(advance), ..self.put.clone() };
+        options.create.permissions = self.preserve.then(|| writable(source.permissions));
+        let put = || client.put_prefix(local, path, options.clone());
+        let stored = self.lease_wait.retry_until_lease_expires(put).await;
+        let (report, prefix) = stored.map_err(CommandError::cluster("store", path))?;
+        growth::warn(&self.messages, local, prefix);
+        let saved_bytes = report.status.length - report.bytes;
+        Ok((report, saved_bytes))
+    }
+
+    /// Runs `upload`, which replaces `target` at `path`, and gives the copy the attributes of `source`.
+    async fn store(
+        &self,
+        client: &Client,
         source: &Entry,
         target: Option<&Entry>,
-        mut options: PutOptions,
+        path: &FsPath,
+        upload: LocalBoxFuture<'_, Result<(WriteReport, u64), CommandError>>,
     ) -> Result<(u64, u64), CommandError> {
-        let (client, local) = (&self.roots.client, self.roots.local_path(&source.relative));
-        let remote = self.roots.remote_path(&source.relative)?;
-        options.create.permissions = self.preserve.then(|| writable(source.permissions));
         // With `--preserve`, the existing copy may be read-only like its source. Make it writable first, because
         // replacing a file requires write permission.
         let is_read_only = |old: &Permissions| self.preserve && writable(*old) != *old;
         let read_only = target.map(|target| target.permissions).filter(is_read_only);
         if let Some(old) = read_only {
-            let set = client.set_permissions(&remote, writable(old)).await;
-            set.map_err(CommandError::cluster("set the permissions of", &remote))?;
+            set_permissions(client, path, writable(old)).await?;
         }
-        let put = || client.put_prefix(&local, &remote, options.clone());
-        let stored = self.lease_wait.retry_until_lease_expires(put).await;
+        let stored = upload.await;
         if let (Err(_), Some(old)) = (&stored, read_only) {
             // Ignore a failure to restore the permissions: the next sync corrects them, and the upload's error matters
             // more.
-            drop(client.set_permissions(&remote, old).await);
+            drop(set_permissions(client, path, old).await);
         }
-        let (report, prefix) = stored.map_err(CommandError::cluster("store", &remote))?;
-        growth::warn(&self.messages, &local, prefix);
-        self.shortfalls.note(client, remote.as_str(), &report).await;
-        if self.preserve {
-            preserved(source).set_in_cluster(client, &remote, report.status.clone()).await?;
-        } else {
-            self.set_time(source).await?;
-        }
-        Ok((report.status.length, report.status.length - report.bytes))
+        let (report, saved_bytes) = stored?;
+        self.shortfalls.note(client, path.as_str(), &report).await;
+        let bytes = report.status.length;
+        let applied =
+            apply_in_cluster(client, path, report.status, source.attributes(self.preserve)).await?;
+        self.report_refusal(source, &applied);
+        Ok((bytes, saved_bytes))
     }
 
-    async fn download(
+    /// Creates the target directory at `relative` unless it exists. `listed` is its source, if the walk returned it.
+    pub(super) async fn create_directory(
         &self,
-        source: &Entry,
-        options: GetOptions,
-    ) -> Result<(u64, u64), CommandError> {
-        let local = self.roots.local_path(&source.relative);
-        let remote = self.roots.remote_path(&source.relative)?;
-        refuse_links(&self.roots.local, &source.relative)?;
-        let report = self.roots.client.get_file(&remote, &local, options).await;
-        let report = report.map_err(CommandError::cluster("get", &remote))?;
-        if !self.preserve {
-            self.set_time(source).await?;
-        }
-        Ok((report.status.length, report.kept_bytes))
+        relative: &str,
+        listed: Option<&Entry>,
+    ) -> Result<(), CommandError> {
+        let permissions = self.source.new_directory_permissions(relative, listed).await?;
+        self.target.create_directory(relative, permissions).await
     }
 
-    /// Gives the copy the modification time of its source, so that the next sync need not read its content.
-    async fn set_time(&self, source: &Entry) -> Result<(), CommandError> {
-        match self.roots.towards {
-            TargetSide::Cluster => {
-                let path = self.roots.remote_path(&source.relative)?;
-                let set = self.roots.client.set_modified(&path, source.modified_ms).await;
-                set.map_err(CommandError::cluster("set the time of", &path))
-            }
-            TargetSide::ThisMachine => {
-                let path = self.roots.local_path(&source.relative);
-                let time = UNIX_EPOCH + Duration::from_millis(source.modified_ms);
-                let set = File::open(&path).and_then(|file| file.set_modified(time));
-                set.map_err(CommandError::local("set the time of", &path))
-            }
+    /// Creates the target directory at `relative` if necessary, and gives its owner full access so that it can be
+    /// filled. Returns its source.
+    pub(super) async fn open_directory(&self, relative: &str) -> Result<Entry, CommandError> {
+        let source = self.source.directory(relative).await?;
+        let choose = |current: Option<Permissions>| match source.origin {
+            // The permissions from HDFS are meant for an owner and a group that the directory may not have yet.
+            Some(_) => current.map_or(Permissions::PRIVATE, fillable),
+            None => fillable(source.permissions),
+        };
+        self.target.open_directory(relative, choose).await?;
+        Ok(source)
+    }
+
+    /// Gives a target directory the attributes of `source`, after everything in it is done.
+    pub(super) async fn finish_directory(&self, source: Entry) -> Result<(), CommandError> {
+        if let Some(applied) = self.target.set_attributes(&source, source.attributes(true)).await? {
+            self.report_refusal(&source, &applied);
         }
+        Ok(())
     }
 }
 
-fn preserved(source: &Entry) -> PreservedAttributes {
-    PreservedAttributes { permissions: source.permissions, modified_ms: source.modified_ms }
+fn record(action: Action, entry: &Entry) -> ChangeRecord {
+    ChangeRecord { action, path: entry.relative.clone(), bytes: entry.bytes, saved_bytes: 0 }
+}
+
+/// Resuming takes extra requests, which are not worthwhile for small files.
+fn resumption(source: &Entry) -> Resume {
+    match choose(false, source.bytes) {
+        Resume::Never => Resume::Never,
+        Resume::Later | Resume::Now => Resume::Now,
+    }
 }

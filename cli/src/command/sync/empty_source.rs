@@ -8,19 +8,19 @@ use std::path::Path;
 use super::SyncArgs;
 use super::filter::Filter;
 use super::merge::Side;
-use super::source::Route;
+use super::source::SourceTree;
 use super::target::Target;
 use crate::error::CommandError;
 
 /// Fails if the source has no file to copy, and the target has one that would be deleted. Each walk ends at its first
 /// such file.
 pub(super) async fn refuse(
-    route: &Route,
+    source: &SourceTree,
     target: &Target,
     filter: &Filter,
     args: &SyncArgs,
 ) -> Result<(), CommandError> {
-    let source = route.source_again(args.links).await?;
+    let source = source.side().await?;
     let counts = |relative: &str| !Path::new(relative).starts_with("lost+found");
     let has_file = first_file(source, filter, counts).await;
     if matches!(has_file, Ok(Some(_))) {

@@ -1,14 +1,16 @@
-//! The source and target directories of a sync, and the operations on them.
+//! The directories of a sync, on this machine or in the cluster, and how their entries are read.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
-use doldam_client::{Client, FsPath};
+use doldam_client::{Client, FileDigest, FileStatus, FsPath, local_digest};
 
+use super::change::{Entry, Kind};
 use super::merge::Side;
 use crate::error::CommandError;
-use crate::tree::local_tree::{LocalEntry, LocalWalk};
+use crate::transfer::links;
+use crate::transfer::preserve::PreservedAttributes;
+use crate::tree::local_tree::{LocalEntry, LocalWalk, below};
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// The side that the sync modifies.
@@ -30,9 +32,8 @@ pub(super) enum Links {
 }
 
 /// A directory that a sync reads or modifies.
-#[derive(Clone)]
 pub(super) enum Root {
-    Cluster(FsPath),
+    Cluster(Client, FsPath),
     ThisMachine(PathBuf),
 }
 
@@ -41,11 +42,7 @@ impl Root {
     ///
     /// # Errors
     /// Fails if the path is not a directory or cannot be read.
-    pub(super) async fn side(
-        &self,
-        client: &Client,
-        links: Links,
-    ) -> Result<Option<Side>, CommandError> {
+    pub(super) async fn side(&self, links: Links) -> Result<Option<Side>, CommandError> {
         let no_directory = |path: String| {
             CommandError::request(
                 format!("{path} is not a directory"),
@@ -53,7 +50,7 @@ impl Root {
             )
         };
         match self {
-            Self::Cluster(root) => {
+            Self::Cluster(client, root) => {
                 match client.try_stat(root).await.map_err(CommandError::cluster("stat", root))? {
                     None => Ok(None),
                     Some(status) if !status.is_dir() => Err(no_directory(root.to_string())),
@@ -78,24 +75,46 @@ impl Root {
         }
     }
 
-    /// Starts a walk of the directory as the source, which must exist.
-    pub(super) async fn source_side(
-        &self,
-        client: &Client,
-        keeps_links: bool,
-    ) -> Result<Side, CommandError> {
-        let links = if keeps_links { Links::Keep } else { Links::Follow };
-        self.side(client, links).await?.ok_or_else(|| {
-            let missing = match self {
-                Self::ThisMachine(root) => root.display().to_string(),
-                Self::Cluster(root) => format!("{root} in the cluster"),
-            };
-            CommandError::request(
-                format!("{missing}: no such directory"),
-                "check the path; the source comes before the target",
-            )
-        })
+    /// Returns the digest of a file or link, or `None` if it is not available.
+    pub(super) async fn digest(&self, entry: &Entry) -> Result<Option<FileDigest>, CommandError> {
+        let Self::ThisMachine(root) = self else { return Ok(entry.digest) };
+        let path = below(root, &entry.relative);
+        if entry.kind == Kind::Link {
+            return Ok(links::read_local(&path).ok().map(|text| FileDigest::of_link(&text)));
+        }
+        local_digest(&path)
+            .await
+            .map(Some)
+            .map_err(CommandError::cluster("compare", path.display()))
     }
+
+    /// Returns the target of the symbolic link at `relative`.
+    pub(super) async fn read_link(&self, relative: &str) -> Result<String, CommandError> {
+        match self {
+            Self::Cluster(client, root) => {
+                links::read_in_cluster(client, &cluster_path(root, relative)?).await
+            }
+            Self::ThisMachine(root) => links::read_local(&below(root, relative)),
+        }
+    }
+
+    /// Returns the attributes for a copy of the entry at `relative`.
+    pub(super) async fn attributes(
+        &self,
+        relative: &str,
+    ) -> Result<PreservedAttributes, CommandError> {
+        match self {
+            Self::Cluster(client, root) => {
+                let path = cluster_path(root, relative)?;
+                PreservedAttributes::for_download(client, &path, &stat(client, &path).await?).await
+            }
+            Self::ThisMachine(root) => PreservedAttributes::for_upload(&below(root, relative)),
+        }
+    }
+}
+
+pub(super) async fn stat(client: &Client, path: &FsPath) -> Result<FileStatus, CommandError> {
+    client.stat(path).await.map_err(CommandError::cluster("stat", path))
 }
 
 /// Returns the cluster path of the entry at `relative` under `root`.

@@ -8,11 +8,10 @@ use std::sync::atomic::Ordering;
 
 use futures::stream::{self, Stream};
 
+use super::applier::Applier;
 use super::change::{Change, Entry, Kind, Step};
 use super::directories::{Directories, descent};
 use super::merge::{Merge, Place, ReadFailure};
-use super::source::Route;
-use super::target::Target;
 use super::{Counts, SyncArgs};
 use crate::error::CommandError;
 use crate::output::progress::Progress;
@@ -20,8 +19,7 @@ use crate::output::progress::Progress;
 /// The planner's state during a sync.
 #[expect(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub(super) struct Plan {
-    route: Rc<Route>,
-    target: Target,
+    applier: Rc<Applier>,
     merge: Merge,
     checksum: bool,
     delete: bool,
@@ -56,16 +54,14 @@ type Next = Option<Result<Change, CommandError>>;
 
 impl Plan {
     pub(super) fn new(
-        route: Rc<Route>,
-        target: Target,
+        applier: Rc<Applier>,
         merge: Merge,
         directories: Option<Directories>,
         args: &SyncArgs,
         counts: &Arc<Counts>,
     ) -> Self {
         Self {
-            route,
-            target,
+            applier,
             merge,
             checksum: args.checksum,
             delete: args.delete,
@@ -153,7 +149,7 @@ impl Plan {
             Place::Both { source, target } => (source, Some(&*target)),
             Place::Target(_) => return Ok(()),
         };
-        let admitted = self.route.admit(source).await;
+        let admitted = self.applier.source.admit(source, self.preserve).await;
         admitted.inspect_err(|_| {
             if source.is_dir() {
                 self.merge.skip_source();
@@ -219,7 +215,7 @@ impl Plan {
         for directory in descent(needed) {
             if !self.dry_run && !Path::new(&self.present).starts_with(directory) {
                 let listed = (directory == source.relative).then_some(source);
-                self.route.create_directory(directory, listed).await?;
+                self.applier.create_directory(directory, listed).await?;
                 directory.clone_into(&mut self.present);
             }
         }
@@ -262,6 +258,7 @@ impl Plan {
     async fn may_delete_whole(&mut self, directory: &Entry) -> bool {
         let Some(left) = self.deletions_left else { return self.merge.takes_all() };
         let count = self
+            .applier
             .target
             .count(&directory.relative, left, |path, is_dir| self.merge.takes(path, is_dir));
         let count = Box::pin(count).await;
@@ -281,7 +278,7 @@ impl Plan {
         if !self.allow_deletion() {
             return None;
         }
-        let deleted = if self.dry_run { Ok(()) } else { self.target.delete(&target).await };
+        let deleted = if self.dry_run { Ok(()) } else { self.applier.target.delete(&target).await };
         Some(deleted.map(|()| Change::Deleted(target)))
     }
 
@@ -296,7 +293,7 @@ impl Plan {
         } else if self.dry_run {
             Ok(true)
         } else {
-            self.target.delete_if_empty(&directory.relative).await
+            self.applier.target.delete_if_empty(&directory.relative).await
         };
         match deleted {
             Ok(true) => {

@@ -1,59 +1,54 @@
-//! The two ways in which a sync copies: between this machine and the cluster, or from HDFS into the cluster.
+//! The directory that a sync reads: on this machine, in the cluster or in HDFS.
 
-use super::applier::{Copier, Roots};
-use super::change::{Action, Change, ChangeRecord, Entry};
-use super::endpoints::{Root, TargetSide};
-use super::hdfs::{Importer, Source};
+use doldam_client::{FileDigest, Permissions};
+
+use super::change::{Entry, Kind, Ownership};
+use super::endpoints::{Links, Root, TargetSide, cluster_path};
+use super::hdfs::{self, HdfsTree};
 use super::merge::Side;
 use super::target::Target;
-use super::{SyncArgs, directories, filter, find_ends};
+use super::{SyncArgs, filter, find_ends};
 use crate::config::Settings;
 use crate::error::CommandError;
 use crate::exit_code::Tally;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::transfer::links::refuse_downloaded;
-use crate::transfer::preserve::PreservedAttributes;
+use crate::transfer::new_directory::fillable;
+use crate::transfer::preserve::{without_cluster_acl, without_local_acl};
+use crate::tree::local_tree::below;
 
-/// Applies the planner's changes, either between this machine and the cluster or from HDFS.
-pub(super) enum Route {
-    Local(Box<Copier>),
-    Hdfs(Box<Importer>),
+/// Reads the entries, content and attributes of a sync's source.
+pub(super) enum SourceTree {
+    Native {
+        root: Root,
+        links: Links,
+        /// The client's `ignore_source_permissions`.
+        ignores_permissions: bool,
+    },
+    Hdfs(Box<HdfsTree>),
 }
 
-/// A target directory that gets the attributes of its source once everything in it is done.
-pub(super) enum Pending {
-    /// A directory of a local sync: its relative path, and the attributes to set.
-    Local(String, PreservedAttributes),
-    Hdfs(Box<Entry>),
-}
-
-/// A sync that is ready to start.
-pub(super) struct Connected {
-    pub(super) route: Route,
-    pub(super) source: Side,
-    pub(super) target: Target,
-}
-
-/// Connects to both ends, and checks that the source is a directory. Changes nothing.
+/// Connects to both ends. Changes nothing.
 pub(super) async fn connect(
     session: &Session,
     settings: &Settings,
     args: &SyncArgs,
     rules: &filter::Filter,
-) -> Result<Connected, CommandError> {
+) -> Result<(SourceTree, Target), CommandError> {
     let patterns = args.exclude.iter().chain(&args.include).chain(rules.rules.texts());
     if let Some(target) = args.target.strip_prefix(':').filter(|_| args.has_hdfs_source()) {
         let root = remote_path(target)?;
-        let mut source = Source::connect(session, &args.source).await?;
+        let mut source = hdfs::Source::connect(session, &args.source).await?;
         source.bandwidth = args.bandwidth();
         filter::refuse_rooted(patterns, &[source.root.as_str().into(), root.as_str().into()])?;
         let client = session.connect().await?;
         source.refuse_overlap(&client, &root).await?;
-        let target = Target::new(settings, client.clone(), Root::Cluster(root.clone()));
-        let importer = Importer::new(session, settings, client, source, root, args);
-        let source = Side::Hdfs(importer.side().await?);
-        return Ok(Connected { route: Route::Hdfs(Box::new(importer)), source, target });
+        let source = HdfsTree::open(session, settings, &client, source, root.clone(), args).await?;
+        return Ok((
+            SourceTree::Hdfs(Box::new(source)),
+            Target::new(settings, Root::Cluster(client, root)),
+        ));
     }
     if !args.ignore.is_empty() {
         return Err(CommandError::request(
@@ -78,99 +73,113 @@ pub(super) async fn connect(
         .bandwidth()
         .into_iter()
         .fold(client, |client, limit| client.with_bandwidth_limit(limit));
-    if towards == TargetSide::ThisMachine {
-        refuse_downloaded(&local)?;
-    }
-    let roots = Roots { client, local, remote, towards };
-    let source = roots.source().source_side(&roots.client, args.links).await?;
-    let target = Target::new(settings, roots.client.clone(), roots.target());
-    let copier = Copier::new(session, settings, roots, args);
-    Ok(Connected { route: Route::Local(Box::new(copier)), source, target })
+    let ignores_permissions = client.config().ignore_source_permissions;
+    let remote = Root::Cluster(client, remote);
+    let (root, target) = match towards {
+        TargetSide::Cluster => (Root::ThisMachine(local), remote),
+        TargetSide::ThisMachine => {
+            refuse_downloaded(&local)?;
+            (remote, Root::ThisMachine(local))
+        }
+    };
+    let links = if args.links { Links::Keep } else { Links::Follow };
+    Ok((SourceTree::Native { root, links, ignores_permissions }, Target::new(settings, target)))
 }
 
-impl Route {
-    /// Checks that a source entry can be copied, and gives it the permissions that its copy should have.
-    pub(super) async fn admit(&self, source: &mut Entry) -> Result<(), CommandError> {
-        match self {
-            Self::Local(copier) => {
-                source.permissions = copier.permissions_of_copy(source).await?;
-                Ok(())
-            }
-            Self::Hdfs(importer) => importer.admit(source),
-        }
-    }
-
-    /// Applies `change`, unless this is a dry run, and returns its record.
-    pub(super) async fn apply(&self, change: Change) -> Result<ChangeRecord, CommandError> {
-        match (self, change) {
-            (_, Change::Deleted(Entry { relative: path, bytes, .. })) => {
-                Ok(ChangeRecord { action: Action::Delete, path, bytes, saved_bytes: 0 })
-            }
-            (Self::Local(copier), Change::Copy { source, target }) => {
-                copier.apply(source, target).await
-            }
-            (Self::Hdfs(importer), Change::Copy { source, target }) => {
-                importer.apply(&source, target.as_ref()).await
-            }
-        }
-    }
-
-    /// Starts another walk of the source.
-    pub(super) async fn source_again(&self, keeps_links: bool) -> Result<Side, CommandError> {
-        match self {
-            Self::Local(copier) => {
-                let roots = copier.roots();
-                roots.source().source_side(&roots.client, keeps_links).await
-            }
-            Self::Hdfs(importer) => Ok(Side::Hdfs(importer.walk())),
-        }
-    }
-
-    /// Creates the target directory at `relative` if necessary. `listed` is its source, if the walk returned it.
-    pub(super) async fn create_directory(
-        &self,
-        relative: &str,
-        listed: Option<&Entry>,
-    ) -> Result<(), CommandError> {
-        match self {
-            Self::Local(copier) => directories::create(copier.roots(), relative, listed).await,
-            // The importer creates each directory when it opens it, with private permissions.
-            Self::Hdfs(_) => Ok(()),
-        }
-    }
-
-    /// Creates the target directory at `relative` if necessary, and gives its owner full access so that it can be
-    /// filled.
-    pub(super) async fn open_directory(&self, relative: &str) -> Result<Pending, CommandError> {
-        Ok(match self {
-            Self::Local(copier) => {
-                let kept = directories::open(copier.roots(), relative).await?;
-                Pending::Local(relative.to_owned(), kept)
-            }
-            Self::Hdfs(importer) => {
-                Pending::Hdfs(Box::new(importer.open_directory(relative).await?))
-            }
+impl SourceTree {
+    /// Starts a walk of the source, which must be a directory.
+    pub(super) async fn side(&self) -> Result<Side, CommandError> {
+        let (root, links) = match self {
+            Self::Native { root, links, .. } => (root, *links),
+            Self::Hdfs(tree) => return Ok(Side::Hdfs(tree.walk())),
+        };
+        root.side(links).await?.ok_or_else(|| {
+            let missing = match root {
+                Root::ThisMachine(root) => root.display().to_string(),
+                Root::Cluster(_, root) => format!("{root} in the cluster"),
+            };
+            CommandError::request(
+                format!("{missing}: no such directory"),
+                "check the path; the source comes before the target",
+            )
         })
     }
 
-    /// Sets the final attributes of a directory that [`open_directory`](Self::open_directory) returned.
-    pub(super) async fn finish_directory(&self, pending: Pending) -> Result<(), CommandError> {
-        match (self, pending) {
-            (Self::Local(copier), Pending::Local(relative, kept)) => {
-                directories::finish(copier.roots(), &relative, kept).await
+    /// Checks that `entry` can be copied, and gives it the permissions and ownership that its copy should have. Only a
+    /// copy from HDFS gets the owner, the group and the ACL.
+    pub(super) async fn admit(
+        &self,
+        entry: &mut Entry,
+        preserve: bool,
+    ) -> Result<(), CommandError> {
+        let root = match self {
+            Self::Native { root, .. } => root,
+            Self::Hdfs(tree) => return tree.admit(entry),
+        };
+        entry.ownership = Ownership::default();
+        entry.permissions = match root {
+            Root::ThisMachine(root) if preserve && entry.kind != Kind::Link => {
+                without_local_acl(&below(root, &entry.relative), entry.permissions)?
             }
-            (Self::Hdfs(importer), Pending::Hdfs(source)) => {
-                importer.finish_directory(&source).await
+            Root::Cluster(client, root) if preserve && entry.has_acl => {
+                without_cluster_acl(
+                    client,
+                    &cluster_path(root, &entry.relative)?,
+                    entry.permissions,
+                )
+                .await?
             }
-            _ => unreachable!("a route finishes only the directories that it opened"),
+            Root::ThisMachine(_) | Root::Cluster(..) => entry.permissions,
+        };
+        Ok(())
+    }
+
+    /// Returns the directory at `relative`, with the attributes that its copy should have.
+    pub(super) async fn directory(&self, relative: &str) -> Result<Entry, CommandError> {
+        match self {
+            Self::Native { root, .. } => Ok(Entry::new(
+                relative.to_owned(),
+                Kind::Directory,
+                0,
+                root.attributes(relative).await?,
+            )),
+            Self::Hdfs(tree) => tree.directory(relative).await,
+        }
+    }
+
+    /// Returns the permissions, before the umask, for a new copy of the directory at `relative`. `listed` is that
+    /// directory, if the walk has returned it.
+    pub(super) async fn new_directory_permissions(
+        &self,
+        relative: &str,
+        listed: Option<&Entry>,
+    ) -> Result<Permissions, CommandError> {
+        Ok(match (self, listed) {
+            (Self::Native { root: Root::Cluster(..), .. }, Some(entry)) if !entry.has_acl => {
+                fillable(entry.permissions)
+            }
+            (Self::Native { ignores_permissions: true, .. }, _) => Permissions::OLD_DIRECTORY,
+            (Self::Native { root, .. }, _) => {
+                fillable(root.attributes(relative).await?.permissions)
+            }
+            // It stays private until it has its owner and group.
+            (Self::Hdfs(_), _) => Permissions::PRIVATE,
+        })
+    }
+
+    /// Returns the digest of a file or link, or `None` if it is not available.
+    pub(super) async fn digest(&self, entry: &Entry) -> Result<Option<FileDigest>, CommandError> {
+        match self {
+            Self::Native { root, .. } => root.digest(entry).await,
+            Self::Hdfs(tree) => tree.digest(entry).await.map(Some),
         }
     }
 
     /// Reports the metadata that was not preserved, and returns it as failures.
-    pub(super) fn finish(&self) -> Tally {
+    pub(super) fn report_omissions(&self) -> Tally {
         match self {
-            Self::Local(_) => Tally::default(),
-            Self::Hdfs(importer) => importer.omissions.finish(),
+            Self::Native { .. } => Tally::default(),
+            Self::Hdfs(tree) => tree.omissions.finish(),
         }
     }
 }

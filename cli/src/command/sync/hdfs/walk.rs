@@ -72,7 +72,8 @@ impl Inspector {
     /// unreachable.
     async fn inspect(&self, relative: String, mut inode: Inode) -> Result<Entry, CommandError> {
         inode.obstacle = inode.obstacle.take().or_else(|| self.refused_name(&relative));
-        let (mut mode, mut omissions) = (inode.mode, Vec::new());
+        let mut mode = inode.mode;
+        let mut omissions = Vec::new();
         let reachable = |error: RpcError| match error {
             RpcError::Unreachable(_) => Err(failure("read", &self.source.uri(&relative), error)),
             _ => Ok(error),
@@ -211,7 +212,8 @@ impl Directory {
 }
 
 async fn list_sorted(source: &Source, relative: &str) -> Result<Merge, CommandError> {
-    let (mut sorter, mut after) = (Sorter::new(SORTED_BYTES_MAX), Bytes::new());
+    let mut sorter = Sorter::new(SORTED_BYTES_MAX);
+    let mut after = Bytes::new();
     loop {
         let page = source.list("list", relative, after.clone()).await?;
         let last = page.entries.last().map(|entry| entry.name.clone());
