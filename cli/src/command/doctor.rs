@@ -352,13 +352,15 @@ fn time(micros: Option<u64>) -> String {
 
 /// Formats the time that syncing a block takes in each data directory, one per line. Paths are included if there are
 /// several.
-fn syncs(folders: &[VolumeReport]) -> String {
-    let sync = |folder: &VolumeReport| time(Some(folder.sync_us).filter(|micros| *micros > 0));
-    match folders {
+fn syncs(directories: &[VolumeReport]) -> String {
+    let sync =
+        |directory: &VolumeReport| time(Some(directory.sync_us).filter(|micros| *micros > 0));
+    match directories {
         [] => dash(),
-        [folder] => sync(folder),
+        [directory] => sync(directory),
         several => {
-            let lines = several.iter().map(|folder| format!("{} {}", folder.path, sync(folder)));
+            let lines =
+                several.iter().map(|directory| format!("{} {}", directory.path, sync(directory)));
             lines.collect::<Vec<_>>().join("\n")
         }
     }

@@ -101,12 +101,12 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
         return Err(failed()(std::io::ErrorKind::AlreadyExists.into()));
     }
     let target = resolve(&args.target)?;
-    let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let directory = target.parent().filter(|directory| !directory.as_os_str().is_empty());
     let replaced =
         ReplacedFile::read(&target).map_err(CommandError::local("read the ACL of", &target))?;
-    let folder = folder.unwrap_or(Path::new("."));
+    let directory = directory.unwrap_or(Path::new("."));
     // The permissions of the sources are known only at the end.
-    let part = temporary_file(folder, 0o600).map_err(failed())?;
+    let part = temporary_file(directory, 0o600).map_err(failed())?;
     let mut sink = Sink::to(part.reopen().map_err(failed())?);
     let mut merge = Merge::new(session, &client, &args, &mut sink);
     merge.all().await?;
@@ -119,7 +119,7 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     let permitted = match replaced {
         Some(replaced) => replaced.for_content_of(mode).apply_to(part.as_file(), 0),
         // An empty file shows what the umask or a default ACL leaves of the mode.
-        None => temporary_file(folder, mode | 0o600).and_then(|model| {
+        None => temporary_file(directory, mode | 0o600).and_then(|model| {
             part.as_file().set_permissions(model.as_file().metadata()?.permissions())
         }),
     };
@@ -136,13 +136,13 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
 }
 
 /// Creates a file with `mode` minus the umask. If it is left behind, `put` and `sync` skip it because of its name.
-fn temporary_file(folder: &Path, mode: u32) -> std::io::Result<tempfile::NamedTempFile> {
+fn temporary_file(directory: &Path, mode: u32) -> std::io::Result<tempfile::NamedTempFile> {
     let permissions = Permissions::from_mode(mode);
     tempfile::Builder::new()
         .prefix(".")
         .suffix(".doldam-part")
         .permissions(permissions)
-        .tempfile_in(folder)
+        .tempfile_in(directory)
 }
 
 /// Resolves the path of the file to write. As with `get`, the user's own links are followed, and only a regular file

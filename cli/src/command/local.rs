@@ -1,7 +1,7 @@
 //! `local`: a whole cluster in one process, in a directory that survives restarts.
 
 pub(crate) mod cluster;
-pub(crate) mod folder;
+pub(crate) mod directory;
 mod namenodes;
 mod s3;
 
@@ -27,7 +27,7 @@ use crate::server::{self, AccessArgs, HttpArgs, ServerArgs, memory, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 use cluster::{Cluster, Counts};
-use folder::{Addresses, Folder};
+use directory::{Addresses, LocalDirectory};
 
 /// The default number of datanodes for a new cluster.
 const DATANODES_DEFAULT: usize = 3;
@@ -205,7 +205,7 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
         }
     };
     let credentials =
-        cluster.identity.cluster().map(|_| cluster.folder.namenode(0).join(ADMIN_CREDENTIALS));
+        cluster.identity.cluster().map(|_| cluster.directory.namenode(0).join(ADMIN_CREDENTIALS));
     let credentials =
         credentials.map(|path| std::path::absolute(&path).unwrap_or(path).display().to_string());
     session.output.record(&ClusterRecord {
@@ -267,9 +267,9 @@ async fn start(
     args: &LocalArgs,
     tasks: &BackgroundTasks,
 ) -> Result<(Cluster, String), CommandError> {
-    let folder = Folder::open(&args.dir, &session.seams)?;
-    folder.check_metadata()?;
-    let mut known = folder.addresses()?;
+    let directory = LocalDirectory::open(&args.dir, &session.seams)?;
+    directory.check_metadata()?;
+    let mut known = directory.addresses()?;
     let listen = match (&args.listen, &known.namenode) {
         (Some(typed), _) => typed.clone(),
         (None, Some(last)) => last.clone(),
@@ -284,7 +284,8 @@ async fn start(
             known.datanodes.len()
         ));
     }
-    let counts = Counts { namenodes: namenode_count(session, args, &folder, &known)?, datanodes };
+    let counts =
+        Counts { namenodes: namenode_count(session, args, &directory, &known)?, datanodes };
     let mut namenode = session.file.namenode.clone();
     settings::warn_if_relative(&session.messages, &args.dir, false);
     settings::expand_namenode(&mut namenode)?;
@@ -295,7 +296,7 @@ async fn start(
     namenode.join_token_file = None;
     namenode.http = args.http.clone().or(namenode.http);
     if args.secure {
-        if folder.has_member(0) && !has_identity(&folder.namenode(0)) {
+        if directory.has_member(0) && !has_identity(&directory.namenode(0)) {
             return Err(CommandError::request(
                 format!(
                     "{} has an open group of namenodes, which --secure cannot convert",
@@ -317,12 +318,12 @@ async fn start(
         |address: &&str| namenode.http.as_deref().or(known.http.as_deref()) != Some(*address);
     let usual = (namenode.listen == NAMENODE_DEFAULT).then_some(server::S3_DEFAULT);
     let usual = known.s3.as_deref().or(usual).filter(is_free);
-    let is_secured = namenode.secure.is_some() || has_identity(&folder.namenode(0));
+    let is_secured = namenode.secure.is_some() || has_identity(&directory.namenode(0));
     let access = Access::fixed(namenode.insecure, is_secured);
     let (listener, s3) = s3::listen(session, args.s3.as_deref(), usual, &access).await?;
     known.s3 = Some(s3.clone());
     let cluster =
-        Cluster::start(session, folder, known, namenode.clone(), counts, &web, tasks).await?;
+        Cluster::start(session, directory, known, namenode.clone(), counts, &web, tasks).await?;
     s3::serve(
         session,
         listener,
@@ -341,10 +342,10 @@ async fn start(
 fn namenode_count(
     session: &Session,
     args: &LocalArgs,
-    folder: &Folder,
+    directory: &LocalDirectory,
     known: &Addresses,
 ) -> Result<usize, CommandError> {
-    let last = (0..MEMBERS_MAX).rfind(|index| folder.has_namenode(*index)).unwrap_or(0);
+    let last = (0..MEMBERS_MAX).rfind(|index| directory.has_namenode(*index)).unwrap_or(0);
     let Some(count) = args.namenodes.map(usize::from) else {
         return Ok((last.max(known.other_namenodes.len()) + 1).min(MEMBERS_MAX));
     };
@@ -358,7 +359,7 @@ fn namenode_count(
             format!(
                 "omit --namenodes; to run fewer, first remove the last ones with `doldam admin remove-member`, and \
                  delete their directories, such as {}",
-                folder.namenode(last).display()
+                directory.namenode(last).display()
             ),
         ));
     }

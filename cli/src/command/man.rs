@@ -32,7 +32,7 @@ pub(crate) fn run(
     command.build();
     match args.dir {
         None => session.output.bytes(&page(&command).map_err(CommandError::Output)?)?,
-        Some(folder) => write_pages(&command, &folder)?,
+        Some(dir) => write_pages(&command, &dir)?,
     }
     Ok(ExitCode::Done)
 }
@@ -43,13 +43,13 @@ fn page(command: &clap::Command) -> io::Result<Vec<u8>> {
     Ok(page)
 }
 
-fn write_pages(command: &clap::Command, folder: &Path) -> Result<(), CommandError> {
+fn write_pages(command: &clap::Command, dir: &Path) -> Result<(), CommandError> {
     let name = command.get_display_name().unwrap_or(command.get_name()).to_owned();
-    let path = folder.join(format!("{name}.1"));
+    let path = dir.join(format!("{name}.1"));
     let page = page(&command.clone().name(name)).and_then(|page| fs::write(&path, page));
     page.map_err(CommandError::local("write", &path))?;
     for subcommand in command.get_subcommands().filter(|command| command.get_name() != "help") {
-        write_pages(subcommand, folder)?;
+        write_pages(subcommand, dir)?;
     }
     Ok(())
 }

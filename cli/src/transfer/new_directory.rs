@@ -77,10 +77,10 @@ mod tests {
 
     #[tokio::test]
     async fn creating_a_directory_accepts_an_existing_directory_but_not_a_file() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let create =
-            async |name| on_this_machine(&folder.path().join(name), Permissions::DIRECTORY).await;
-        std::fs::write(folder.path().join("file"), "x").unwrap();
+            async |name| on_this_machine(&dir.path().join(name), Permissions::DIRECTORY).await;
+        std::fs::write(dir.path().join("file"), "x").unwrap();
         create("new").await.unwrap();
         create("new").await.unwrap();
         assert!(create("file").await.is_err());

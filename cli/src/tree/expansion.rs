@@ -202,7 +202,7 @@ impl Search {
     /// Returns the entries of `directory` that may match. A literal name is looked up directly, because the directory
     /// may be large or not listable.
     fn entries(&self, directory: &Directory) -> Entries {
-        let folder = directory.path.clone();
+        let parent = directory.path.clone();
         if let [step] = directory.steps[..]
             && let Step::Name(name) = &self.steps[step]
         {
@@ -210,18 +210,18 @@ impl Search {
             let action = self.action;
             let name = name.clone();
             let found = async move {
-                let path = joined(&folder, &name)?;
+                let path = joined(&parent, &name)?;
                 let status = client.try_stat(&path).await;
                 let status = status.map_err(CommandError::cluster(action, &path))?;
                 Ok::<_, CommandError>(status.map(|status| FileStatus { path: name, ..status }))
             };
             return stream::once(found).filter_map(|found| ready(found.transpose())).boxed_local();
         }
-        let entries = self.client.list(&folder).filter_map(move |found| {
+        let entries = self.client.list(&parent).filter_map(move |found| {
             ready(match found {
-                Ok(status) if is_trash(&folder, &status) => None, // Patterns never match the trash.
+                Ok(status) if is_trash(&parent, &status) => None, // Patterns never match the trash.
                 Ok(status) => Some(Ok(status)),
-                Err(error) => Some(Err(CommandError::cluster("list", &folder)(error))),
+                Err(error) => Some(Err(CommandError::cluster("list", &parent)(error))),
             })
         });
         entries.boxed_local()

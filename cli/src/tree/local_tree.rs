@@ -172,29 +172,29 @@ mod tests {
     }
 
     fn tree() -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir_all(folder.path().join("b/c")).unwrap();
-        fs::create_dir(folder.path().join("empty")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("b/c")).unwrap();
+        fs::create_dir(dir.path().join("empty")).unwrap();
         for (path, content) in [("a.gz", "1"), ("b/x.gz", "22"), ("b/c/y.txt", "333")] {
-            fs::write(folder.path().join(path), content).unwrap();
+            fs::write(dir.path().join(path), content).unwrap();
         }
-        folder
+        dir
     }
 
     #[tokio::test]
     async fn directories_precede_their_entries_and_names_are_sorted() {
-        let folder = tree();
+        let dir = tree();
         let expected = ["/", "a.gz=1", "b/", "b/c/", "b/c/y.txt=3", "b/x.gz=2", "empty/"];
-        assert_eq!(walked(folder.path()).await, expected);
+        assert_eq!(walked(dir.path()).await, expected);
     }
 
     #[tokio::test]
     async fn symlinks_are_followed_and_loops_are_reported() {
-        let folder = tree();
-        std::os::unix::fs::symlink("../a.gz", folder.path().join("b/link")).unwrap();
-        std::os::unix::fs::symlink("..", folder.path().join("b/up")).unwrap();
-        std::os::unix::fs::symlink("nowhere", folder.path().join("dangling")).unwrap();
-        let seen = walked(folder.path()).await;
+        let dir = tree();
+        std::os::unix::fs::symlink("../a.gz", dir.path().join("b/link")).unwrap();
+        std::os::unix::fs::symlink("..", dir.path().join("b/up")).unwrap();
+        std::os::unix::fs::symlink("nowhere", dir.path().join("dangling")).unwrap();
+        let seen = walked(dir.path()).await;
         assert!(seen.contains(&"b/link=1".to_owned()), "{seen:?}");
         let errors: Vec<_> = seen.iter().filter(|line| line.starts_with("error")).collect();
         assert_eq!(errors.len(), 2, "{seen:?}");

@@ -23,18 +23,18 @@ pub(crate) struct RemoteEntry {
     pub(crate) status: FileStatus,
 }
 
-/// Whether this entry of `folder` is the trash, which is skipped unless it is named explicitly.
-pub(crate) fn is_trash(folder: &FsPath, entry: &FileStatus) -> bool {
-    folder.is_root() && entry.path == TRASH_NAME
+/// Whether this entry of `directory` is the trash, which is skipped unless it is named explicitly.
+pub(crate) fn is_trash(directory: &FsPath, entry: &FileStatus) -> bool {
+    directory.is_root() && entry.path == TRASH_NAME
 }
 
-/// Returns the path of the entry `name` in the directory `folder`.
+/// Returns the path of the entry `name` in the directory `directory`.
 ///
 /// # Errors
 /// Fails if the namenode sent an invalid name.
-pub(crate) fn joined(folder: &FsPath, name: &str) -> Result<FsPath, CommandError> {
-    folder.join(name).map_err(|error| CommandError::Unmet {
-        what: format!("invalid name {name:?} in {folder}: {error}"),
+pub(crate) fn joined(directory: &FsPath, name: &str) -> Result<FsPath, CommandError> {
+    directory.join(name).map_err(|error| CommandError::Unmet {
+        what: format!("invalid name {name:?} in {directory}: {error}"),
         next_step: "check the name; if the path is too long, rename one of its directories"
             .to_owned(),
     })
@@ -68,12 +68,12 @@ pub(crate) async fn stat_all<P: AsRef<str>>(
 /// A stream of a directory's entries. The `path` of each is only its name.
 type Entries = BoxStream<'static, Result<FileStatus, CommandError>>;
 
-/// The entries of `folder` in the given order.
-pub(crate) fn entries_of(client: &Client, folder: &FsPath, order: Order) -> Entries {
-    let entries = client.list(folder);
-    let folder = folder.clone();
+/// The entries of `directory` in the given order.
+pub(crate) fn entries_of(client: &Client, directory: &FsPath, order: Order) -> Entries {
+    let entries = client.list(directory);
+    let directory = directory.clone();
     order
-        .sorted(entries.map_err(move |error| CommandError::cluster("list", &folder)(error)))
+        .sorted(entries.map_err(move |error| CommandError::cluster("list", &directory)(error)))
         .boxed()
 }
 

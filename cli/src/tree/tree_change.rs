@@ -121,10 +121,10 @@ mod tests {
     #[tokio::test]
     async fn files_are_changed_concurrently_after_their_directory() {
         let (is_open, both) = (Cell::new(false), Barrier::new(2));
-        let (folder, file) = (FileKind::Directory, FileKind::File);
-        let paths = stream::iter([("/d", folder), ("/d/a", file), ("/d/b", file)]);
+        let (dir, file) = (FileKind::Directory, FileKind::File);
+        let paths = stream::iter([("/d", dir), ("/d/a", file), ("/d/b", file)]);
         let found = paths.map(|(path, kind)| {
-            assert!(is_open.get() || kind == folder, "{path} cannot be seen yet");
+            assert!(is_open.get() || kind == dir, "{path} cannot be seen yet");
             let status = FileStatus { kind, ..file_status(0) };
             Ok::<_, CommandError>(RemoteEntry { path: remote_path(path).unwrap(), status })
         });

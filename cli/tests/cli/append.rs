@@ -35,12 +35,12 @@ fn an_invalid_append_changes_nothing_and_is_explained() {
     cluster.store("/a", "hello");
     let home = crate::support::Home::new();
     let good = home.write("good", "more");
-    std::fs::create_dir(home.path("folder")).unwrap();
+    std::fs::create_dir(home.path("directory")).unwrap();
     let good = good.to_str().unwrap();
-    let folder = home.path("folder");
+    let directory = home.path("directory");
     let missing = home.path("missing");
     for (arguments, said) in [
-        (["append", good, folder.to_str().unwrap(), "/a"], "is a directory"),
+        (["append", good, directory.to_str().unwrap(), "/a"], "is a directory"),
         (["append", good, missing.to_str().unwrap(), "/a"], "cannot read"),
         (["append", "-", "-", "/a"], "only once"),
         (["append", good, good, "/none"], "doldam put"),

@@ -60,9 +60,9 @@ fn sums_count_files_and_replicas() {
 fn count_and_du_need_the_same_number_of_calls_for_any_tree_size() {
     let cluster = Cluster::start();
     cluster.store("/few/a", "a");
-    let folders: Vec<String> = (0..40).map(|index| format!("/many/{index}/below")).collect();
-    let folders: Vec<&str> = folders.iter().map(String::as_str).collect();
-    cluster.run(&[&["mkdir", "-p"], &folders[..]].concat()).ok();
+    let directories: Vec<String> = (0..40).map(|index| format!("/many/{index}/below")).collect();
+    let directories: Vec<&str> = directories.iter().map(String::as_str).collect();
+    cluster.run(&[&["mkdir", "-p"], &directories[..]].concat()).ok();
     let answered =
         || cluster.run(&["--json", "admin", "report"]).ok().json()[0]["calls"].as_u64().unwrap();
     let calls = |arguments: &[&str]| {

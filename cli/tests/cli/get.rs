@@ -102,8 +102,8 @@ fn readable_files_are_downloaded_after_many_files_with_missing_blocks() {
     let listen = ["--listen", "127.0.0.1:0"];
     let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
     let at = ["--namenode", &namenode.address];
-    let datanode = |folder| {
-        Server::start(&home, &[&["datanode", "--dir", folder], &listen[..], &at[..]].concat())
+    let datanode = |directory| {
+        Server::start(&home, &[&["datanode", "--dir", directory], &listen[..], &at[..]].concat())
     };
     let run = |arguments: &[&str]| home.run(&[&at, arguments].concat());
     let lost = datanode("lost");

@@ -38,13 +38,13 @@ fn only_a_regular_file_is_replaced_and_links_to_it_stay() {
     let cluster = Cluster::start();
     let home = cluster.home();
     cluster.store("/a", "new");
-    home.write("folder/file", "old");
-    symlink("folder/file", home.path("link")).unwrap();
+    home.write("directory/file", "old");
+    symlink("directory/file", home.path("link")).unwrap();
     let _socket = UnixListener::bind(home.path("socket")).unwrap();
     cluster.run(&["getmerge", "-f", "/a", "link"]).ok();
     assert!(home.path("link").is_symlink());
-    assert_eq!(std::fs::read(home.path("folder/file")).unwrap(), b"new");
-    for target in ["socket", "folder"] {
+    assert_eq!(std::fs::read(home.path("directory/file")).unwrap(), b"new");
+    for target in ["socket", "directory"] {
         let refused = cluster.run(&["getmerge", "-f", "/a", target]).expect(2);
         refused.says(&[target, "not a regular file"]);
     }

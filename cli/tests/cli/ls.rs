@@ -96,11 +96,11 @@ fn directories_are_coloured_on_a_terminal_unless_no_color_is_set() {
 /// Creates files whose paths together exceed a pipe's buffer. Returns a pattern that matches them, and the sorted
 /// paths.
 fn many_long_paths(cluster: &Cluster) -> (String, Vec<String>) {
-    let folder = format!("/{}", "d".repeat(250)).repeat(15);
-    cluster.run(&["mkdir", "-p", &folder]).ok();
-    let paths: Vec<_> = (0..100).map(|index| format!("{folder}/{index:04}")).collect();
+    let directory = format!("/{}", "d".repeat(250)).repeat(15);
+    cluster.run(&["mkdir", "-p", &directory]).ok();
+    let paths: Vec<_> = (0..100).map(|index| format!("{directory}/{index:04}")).collect();
     finish(cluster.command().arg("touch").args(&paths), &[]).ok();
-    (format!("{folder}/*"), paths)
+    (format!("{directory}/*"), paths)
 }
 
 #[test]

@@ -19,8 +19,8 @@ fn each_match_is_visited_once_when_moving_or_deleting_across_pages() {
         let records = cluster.run(arguments).ok().json();
         records.iter().map(|record| record[field].as_str().unwrap().to_owned()).collect()
     };
-    let below = |folder: &str| -> Vec<String> {
-        names.iter().map(|name| format!("{folder}/{name}")).collect()
+    let below = |directory: &str| -> Vec<String> {
+        names.iter().map(|name| format!("{directory}/{name}")).collect()
     };
     assert!(met(&["--json", "mv", "/many/n*", "/many/into/"], "from") == below("/many"));
     assert_eq!(cluster.run(&["ls", "/many"]).ok().text(), "into/\n");

@@ -71,8 +71,8 @@ fn doctor_probes_every_server_and_finds_no_danger_in_a_healthy_cluster() {
         assert!(datanode["answer_us"].as_u64().unwrap() > 0);
     }
     assert!(found["report"]["journal_sync_us"].as_u64().unwrap() > 0);
-    let folder = &found["report"]["datanodes"][0]["volumes"][0];
-    assert!(folder["capacity"].as_u64() > Some(0), "{folder}");
+    let directory = &found["report"]["datanodes"][0]["volumes"][0];
+    assert!(directory["capacity"].as_u64() > Some(0), "{directory}");
     let text = cluster.run(&["doctor"]);
     assert!(text.text().contains("reached at"), "{}", text.text());
     let protocol = format!("protocol {}; all reachable", found["protocol_version"]);

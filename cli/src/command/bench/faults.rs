@@ -115,11 +115,11 @@ impl fmt::Display for FaultsRecord {
 /// Fails if the temporary cluster does not start, or does not recover from an injected fault.
 pub(crate) async fn run(session: &mut Session, args: FaultsArgs) -> CommandResult {
     let parent = args.tmp.clone().unwrap_or_else(std::env::temp_dir);
-    let folder = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);
-    let folder = folder.map_err(CommandError::local("create a directory in", parent))?;
+    let directory = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);
+    let directory = directory.map_err(CommandError::local("create a directory in", parent))?;
     let settings = format!("[namenode]\ndead_after = \"{}ms\"\n", args.dead_after.as_millis());
     session.progress.start("bench");
-    let measured = measure_all(session, &args, folder.path(), &settings).await;
+    let measured = measure_all(session, &args, directory.path(), &settings).await;
     session.progress.finish();
     let results = measured?.into_iter().map(|(what, unit, values)| Measured {
         what,
@@ -141,12 +141,12 @@ pub(crate) async fn run(session: &mut Session, args: FaultsArgs) -> CommandResul
 async fn measure_all(
     session: &Session,
     args: &FaultsArgs,
-    folder: &std::path::Path,
+    directory: &std::path::Path,
     settings: &str,
 ) -> Result<Vec<measure::Series>, CommandError> {
-    let cluster = cluster::Cluster::start(session, folder, DATANODES, settings).await?;
+    let cluster = cluster::Cluster::start(session, directory, DATANODES, settings).await?;
     let mut measurements =
-        Measurements::prepare(session, cluster, folder, args.size, args.block_size).await?;
+        Measurements::prepare(session, cluster, directory, args.size, args.block_size).await?;
     for _ in 0..args.runs {
         measurements.transfers().await?;
         measurements.small_operations().await?;

@@ -113,7 +113,7 @@ impl fmt::Display for IoRecord {
 /// Fails if any transfer fails.
 pub(crate) async fn run(session: &mut Session, args: IoArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
-    let folder = local_dir(&args)?;
+    let directory = local_dir(&args)?;
     let client = session.connect().await?;
     let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     session.progress.start("bench");
@@ -123,7 +123,7 @@ pub(crate) async fn run(session: &mut Session, args: IoArgs) -> CommandResult {
         options: WriteOptions { overwrite: true, ..write_options(&settings) },
         parallel: settings.parallel,
         remote: workplace.child("file"),
-        local: folder.path(),
+        local: directory.path(),
         bytes: args.size,
         pause: args.pause,
     };
@@ -147,8 +147,8 @@ async fn read_through(path: &Path) -> Result<(), CommandError> {
 
 fn local_dir(args: &IoArgs) -> Result<tempfile::TempDir, CommandError> {
     let parent = args.tmp.clone().unwrap_or_else(std::env::temp_dir);
-    let folder = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);
-    folder.map_err(CommandError::local("create a directory in", parent))
+    let directory = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);
+    directory.map_err(CommandError::local("create a directory in", parent))
 }
 
 struct Bench<'a> {

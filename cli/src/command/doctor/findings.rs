@@ -198,8 +198,8 @@ fn speed(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
         listed(slow.map(|(name, micros)| format!("{name} ({})", human_millis(micros))))
     };
     let syncs = nodes.iter().flat_map(|(node, _)| {
-        let folders = node.volumes.iter();
-        folders.map(move |it| (format!("{} {}", address(node), it.path), it.sync_us))
+        let directories = node.volumes.iter();
+        directories.map(move |it| (format!("{} {}", address(node), it.path), it.sync_us))
     });
     if let Some(names) = named(syncs.collect(), SYNC_US_FLOOR) {
         let what = format!("much slower than the others to write a block to disk: {names}");
@@ -232,11 +232,11 @@ fn room(report: &ClusterReport, found: &mut Vec<Alarm>) {
         let next_step = "check what else uses their disks; `doldam admin balance` moves blocks to emptier datanodes";
         found.push(alarm(Severity::Warning, what, next_step));
     }
-    let folders = others.iter().flat_map(|node| {
+    let directories = others.iter().flat_map(|node| {
         let full = node.volumes.iter().filter(|it| is_short(it.available, it.capacity));
         full.map(move |it| left(&format!("{} {}", address(node), it.path), it.available))
     });
-    if let Some(names) = listed(folders) {
+    if let Some(names) = listed(directories) {
         let what =
             format!("nearly full, while their datanodes have other data directories: {names}");
         let next_step =

@@ -11,7 +11,7 @@ use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
-use super::folder::{Addresses, Folder};
+use super::directory::{Addresses, LocalDirectory};
 use super::namenodes::{Launcher, Namenode, invite, tasks_that_outlive};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::CommandError;
@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
     pub(crate) datanodes: Vec<String>,
     pub(super) members: Vec<Namenode>,
     _datanodes: Vec<DatanodeHandle>,
-    pub(crate) folder: Folder,
+    pub(crate) directory: LocalDirectory,
     pub(super) web: Web,
     /// The security identity of the first namenode.
     pub(crate) identity: Arc<Identity>,
@@ -53,7 +53,7 @@ impl Cluster {
     /// Fails if a server does not start. The servers that did start keep running in `tasks`.
     pub(crate) async fn start(
         session: &Session,
-        folder: Folder,
+        directory: LocalDirectory,
         mut known: Addresses,
         mut namenode: NamenodeConfig,
         counts: Counts,
@@ -68,7 +68,7 @@ impl Cluster {
         // With fewer datanodes than replicas, every file would stay under-replicated forever.
         namenode.default_replication = namenode.default_replication.min(count as u32);
         let insecure = namenode.insecure;
-        let launcher = Launcher { session, folder: &folder, first: namenode, web, tasks };
+        let launcher = Launcher { session, directory: &directory, first: namenode, web, tasks };
         let namenodes = launcher.start(counts.namenodes, &mut known).await?;
         let addresses: Vec<String> =
             namenodes.iter().map(|node| node.handle.local_addr().to_owned()).collect();
@@ -81,7 +81,7 @@ impl Cluster {
         let mut handles = Vec::with_capacity(count);
         for index in 0..count {
             let config = DatanodeConfig {
-                dirs: vec![folder.datanode(index)],
+                dirs: vec![directory.datanode(index)],
                 namenodes: addresses.clone(),
                 data_threads: data_threads(session.file.datanode.data_threads, count),
                 auto_format: true,
@@ -105,14 +105,14 @@ impl Cluster {
         known.http = http.clone().or(known.http);
         // Keep the saved addresses of datanodes that are not started this time.
         known.datanodes.splice(..count.min(known.datanodes.len()), datanodes.iter().cloned());
-        folder.keep(&known)?;
+        directory.keep(&known)?;
         Ok(Self {
             http,
             namenodes: addresses,
             datanodes,
             members: namenodes,
             _datanodes: handles,
-            folder,
+            directory,
             web: web.clone(),
             identity,
         })

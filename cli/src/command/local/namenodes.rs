@@ -12,7 +12,7 @@ use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use doldam_web::Web;
 use futures::future::{join_all, try_join_all};
 
-use super::folder::{Addresses, Folder};
+use super::directory::{Addresses, LocalDirectory};
 use crate::error::CommandError;
 use crate::server::security::operator_client;
 use crate::server::{self, STOP_GRACE};
@@ -38,7 +38,7 @@ pub(super) struct Namenode {
 /// Starts the namenodes of a local cluster.
 pub(super) struct Launcher<'a> {
     pub(super) session: &'a Session,
-    pub(super) folder: &'a Folder,
+    pub(super) directory: &'a LocalDirectory,
     /// The settings of the first namenode. Only that one serves HTTP.
     pub(super) first: NamenodeConfig,
     pub(super) web: &'a Web,
@@ -58,7 +58,7 @@ impl Launcher<'_> {
     ) -> Result<Vec<Namenode>, CommandError> {
         known.other_namenodes.truncate(count - 1);
         let (mut existing, mut new): (Vec<usize>, Vec<usize>) =
-            (0..count).partition(|index| self.folder.has_namenode(*index));
+            (0..count).partition(|index| self.directory.has_namenode(*index));
         if existing.is_empty() {
             existing.push(new.remove(0));
         }
@@ -69,7 +69,7 @@ impl Launcher<'_> {
             // The other members' addresses are needed only to resume an interrupted join. A lone namenode would refuse
             // to start if it were given any.
             let others = others
-                .filter(|_| self.folder.has_member(*index))
+                .filter(|_| self.directory.has_member(*index))
                 .filter_map(|other| self.address(known, *other));
             let listen = self.address(known, *index).unwrap_or_else(|| self.with_port(0));
             self.start_one(*index, count, listen, others.collect(), None)
@@ -89,7 +89,7 @@ impl Launcher<'_> {
             let former = known.namenode(index).unwrap_or(&listen);
             self.remove_former(&started, former, &seeds).await?;
             known.set_namenode(index, &listen);
-            self.folder.keep(known)?;
+            self.directory.keep(known)?;
             let token = invite(
                 self.session,
                 started[0].1.handle.identity(),
@@ -180,7 +180,7 @@ impl Launcher<'_> {
         join_token: Option<JoinToken>,
     ) -> Result<Namenode, CommandError> {
         let mut config = NamenodeConfig {
-            dir: self.folder.namenode(index),
+            dir: self.directory.namenode(index),
             listen,
             join,
             join_token,
@@ -221,7 +221,7 @@ impl Launcher<'_> {
     fn supervised(&self, index: usize) -> BackgroundTasks {
         let tasks = self.tasks.isolated();
         let (member, cluster) = (tasks.clone(), self.tasks.clone());
-        let (messages, dir) = (self.session.messages.clone(), self.folder.namenode(index));
+        let (messages, dir) = (self.session.messages.clone(), self.directory.namenode(index));
         self.tasks.spawn(name(index), async move {
             let (cluster_stops, member_stops) = (cluster.stopping(), member.stopping());
             tokio::select! {

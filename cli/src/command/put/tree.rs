@@ -226,10 +226,10 @@ mod tests {
         ] {
             assert_eq!(source_name(Path::new(source)).unwrap().as_deref(), name, "{source}");
         }
-        let folder = tempfile::tempdir().unwrap();
-        let below = folder.path().join("x");
+        let dir = tempfile::tempdir().unwrap();
+        let below = dir.path().join("x");
         std::fs::create_dir(&below).unwrap();
-        let expected = folder.path().file_name().unwrap().to_str();
+        let expected = dir.path().file_name().unwrap().to_str();
         assert_eq!(source_name(&below.join("..")).unwrap().as_deref(), expected);
     }
 }

@@ -51,21 +51,21 @@ impl fmt::Display for DiffRecord {
 
 /// The listing of a directory in one of the two states, with its next entry.
 struct Side {
-    folder: FsPath,
+    directory: FsPath,
     entries: ListStream,
     next: Option<FileStatus>,
 }
 
 impl Side {
-    async fn open(client: &Client, folder: FsPath) -> Result<Self, CommandError> {
-        let mut side = Self { entries: client.list(&folder), folder, next: None };
+    async fn open(client: &Client, directory: FsPath) -> Result<Self, CommandError> {
+        let mut side = Self { entries: client.list(&directory), directory, next: None };
         side.step().await?;
         Ok(side)
     }
 
     async fn step(&mut self) -> Result<(), CommandError> {
         let next = self.entries.next().await.transpose();
-        self.next = next.map_err(CommandError::cluster("list", &self.folder))?;
+        self.next = next.map_err(CommandError::cluster("list", &self.directory))?;
         Ok(())
     }
 }
@@ -106,7 +106,7 @@ pub(super) async fn show(
         let was = old.next.take_if(|status| status.path == first);
         let is = new.next.take_if(|status| status.path == first);
         let path = format!("{prefix}{first}");
-        let below = (joined(&old.folder, &first)?, joined(&new.folder, &first)?);
+        let below = (joined(&old.directory, &first)?, joined(&new.directory, &first)?);
         if was.is_some() {
             old.step().await?;
         }

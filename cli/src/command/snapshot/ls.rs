@@ -109,11 +109,11 @@ async fn list(
     directory: &FsPath,
     shows_path: bool,
 ) -> Result<(), CommandError> {
-    let folder = joined(directory, SNAPSHOT_DIR)?;
-    let mut entries = client.list(&folder);
+    let snapshots = joined(directory, SNAPSHOT_DIR)?;
+    let mut entries = client.list(&snapshots);
     while let Some(status) = entries.next().await {
-        let status = status.map_err(CommandError::cluster("list", &folder))?;
-        let path = joined(&folder, &status.path)?;
+        let status = status.map_err(CommandError::cluster("list", &snapshots))?;
+        let path = joined(&snapshots, &status.path)?;
         let below = match status.below {
             None => client.summarize(&path).await.ok().and_then(|status| status.below),
             below => below,

@@ -280,15 +280,15 @@ mod tests {
     use crate::tree::local_tree::LocalEntry;
 
     fn side(files: &[&str]) -> (tempfile::TempDir, Side) {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for file in files {
-            let path = folder.path().join(file);
+            let path = dir.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "x").unwrap();
         }
-        let root = LocalEntry::new(String::new(), &folder.path().metadata().unwrap());
-        let walk = Box::new(LocalWalk::new(folder.path().to_owned(), root, true));
-        (folder, Side::ThisMachine { walk, is_source: false })
+        let root = LocalEntry::new(String::new(), &dir.path().metadata().unwrap());
+        let walk = Box::new(LocalWalk::new(dir.path().to_owned(), root, true));
+        (dir, Side::ThisMachine { walk, is_source: false })
     }
 
     async fn merged(source: &[&str], target: &[&str], exclude: &str) -> Vec<String> {

@@ -42,8 +42,8 @@ struct EmptiedRecord {
 
 impl fmt::Display for EmptiedRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let folders = counted(self.folders, "trash directory", "trash directories");
-        write!(formatter, "deleted {folders} of {}", self.path)
+        let directories = counted(self.folders, "trash directory", "trash directories");
+        write!(formatter, "deleted {directories} of {}", self.path)
     }
 }
 
@@ -63,9 +63,9 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
         delete_directories(&client, &remote_path(&hadoop_trash_of(&user))?, None, &mut emptied)
             .await?;
     }
-    let Emptied { folders, denial } = emptied;
+    let Emptied { directories, denial } = emptied;
     let mut outcomes = Outcomes::default();
-    if folders > 0 {
+    if directories > 0 {
         outcomes.done_unless_failed_since(0);
     }
     // A directory in Hadoop's trash collects deletions for a long time, so each entry has its own age. And a directory
@@ -87,14 +87,14 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
     if let Some(denial) = denial.filter(|_| outcomes.tally().failed() == 0) {
         outcomes.fail(session, &denial);
     }
-    session.changed(&EmptiedRecord { path: home.to_string(), folders })?;
+    session.changed(&EmptiedRecord { path: home.to_string(), folders: directories })?;
     Ok(outcomes.exit_code())
 }
 
 /// The result of deleting whole trash directories.
 #[derive(Default)]
 struct Emptied {
-    folders: u64,
+    directories: u64,
     /// The error for the last directory that the user may not delete.
     denial: Option<CommandError>,
 }
@@ -117,10 +117,10 @@ async fn delete_directories(
     }
     let mut entries = client.list(trash);
     while let Some(entry) = entries.next().await {
-        let folder = entry.map_err(CommandError::cluster("list", trash))?;
-        if oldest_ms.is_none_or(|oldest_ms| folder.created_ms < oldest_ms) {
-            match delete(client, &joined(trash, &folder.path)?).await {
-                Ok(()) => emptied.folders += 1,
+        let directory = entry.map_err(CommandError::cluster("list", trash))?;
+        if oldest_ms.is_none_or(|oldest_ms| directory.created_ms < oldest_ms) {
+            match delete(client, &joined(trash, &directory.path)?).await {
+                Ok(()) => emptied.directories += 1,
                 Err(error) if error.exit_code() == ExitCode::Denied => emptied.denial = Some(error),
                 Err(error) => return Err(error),
             }

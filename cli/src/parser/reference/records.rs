@@ -233,14 +233,14 @@ struct Sources(Vec<String>);
 impl Sources {
     fn read() -> Self {
         let mut sources = Self(Vec::new());
-        for folder in ["cli/src", "client/src", "gateway/web/src", "proto/src"] {
-            sources.add(&root().join(folder));
+        for directory in ["cli/src", "client/src", "gateway/web/src", "proto/src"] {
+            sources.add(&root().join(directory));
         }
         sources
     }
 
-    fn add(&mut self, folder: &Path) {
-        let entries = fs::read_dir(folder).unwrap();
+    fn add(&mut self, directory: &Path) {
+        let entries = fs::read_dir(directory).unwrap();
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
         paths.sort();
         for path in paths {

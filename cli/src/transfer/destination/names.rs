@@ -120,8 +120,8 @@ pub(crate) fn are_apart(typed: &[impl AsRef<Path>]) -> bool {
     let [typed] = typed else { return false };
     let Some(typed) = typed.as_ref().to_str() else { return false };
     let typed = typed.trim_end_matches('/');
-    let (folder, name) = typed.rsplit_once('/').unwrap_or(("", typed));
-    !is_pattern(folder) && name != "**"
+    let (directory, name) = typed.rsplit_once('/').unwrap_or(("", typed));
+    !is_pattern(directory) && name != "**"
 }
 
 /// Whether two arguments in `typed` have the same last component, so that their names may collide in the target.

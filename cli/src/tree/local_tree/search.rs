@@ -175,10 +175,10 @@ fn all(directory: &Path) -> Names {
     }))
 }
 
-/// Returns an iterator over just `name`, if it exists in `folder`. The directory is not listed, because it may be large
-/// or unreadable.
-fn only(folder: &Path, name: &str) -> Result<Names, CommandError> {
-    let path = folder.join(name);
+/// Returns an iterator over just `name`, if it exists in `directory`. That is not listed, because it may be large or
+/// unreadable.
+fn only(directory: &Path, name: &str) -> Result<Names, CommandError> {
+    let path = directory.join(name);
     match fs::symlink_metadata(&path) {
         Ok(_) => Ok(Box::new(iter::once(Ok(OsString::from(name))))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Box::new(iter::empty())),
@@ -194,19 +194,19 @@ mod tests {
     use super::*;
 
     fn dir_with(names: &[&str]) -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for name in names {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, name).unwrap();
         }
-        folder
+        dir
     }
 
-    /// Returns the matches of `pattern` in `folder`, as relative paths.
-    async fn found(folder: &Path, pattern: &str) -> Vec<String> {
-        let found = expand(vec![folder.join(pattern)]).map(|found| match found {
-            Ok(path) => path.strip_prefix(folder).unwrap().display().to_string(),
+    /// Returns the matches of `pattern` in `dir`, as relative paths.
+    async fn found(dir: &Path, pattern: &str) -> Vec<String> {
+        let found = expand(vec![dir.join(pattern)]).map(|found| match found {
+            Ok(path) => path.strip_prefix(dir).unwrap().display().to_string(),
             Err(error) => format!("error: {}", error.one_line()),
         });
         found.collect().await
@@ -214,45 +214,45 @@ mod tests {
 
     #[tokio::test]
     async fn a_pattern_is_followed_only_if_nothing_has_that_name() {
-        let folder = dir_with(&["a.gz", "b/x.gz", "b/c/y.txt"]);
-        let folder = folder.path();
-        assert_eq!(found(folder, "**/*.gz").await, ["a.gz", "b/x.gz"]);
-        assert_eq!(found(folder, "b/?.gz").await, ["b/x.gz"]);
-        assert_eq!(found(folder, "{b,c}/**").await, ["b/c", "b/c/y.txt", "b/x.gz"]);
-        fs::write(folder.join("*.gz"), "literally").unwrap();
-        assert_eq!(found(folder, "*.gz").await, ["*.gz"]);
+        let dir = dir_with(&["a.gz", "b/x.gz", "b/c/y.txt"]);
+        let dir = dir.path();
+        assert_eq!(found(dir, "**/*.gz").await, ["a.gz", "b/x.gz"]);
+        assert_eq!(found(dir, "b/?.gz").await, ["b/x.gz"]);
+        assert_eq!(found(dir, "{b,c}/**").await, ["b/c", "b/c/y.txt", "b/x.gz"]);
+        fs::write(dir.join("*.gz"), "literally").unwrap();
+        assert_eq!(found(dir, "*.gz").await, ["*.gz"]);
         for (missing, reason) in [("*.zip", "no local file matches"), ("none", "cannot read")] {
-            let found = found(folder, missing).await;
+            let found = found(dir, missing).await;
             assert!(found.len() == 1 && found[0].contains(reason), "{found:?}");
         }
     }
 
     #[tokio::test]
     async fn symlinks_are_followed_without_looping() {
-        let folder = dir_with(&["a.gz", "b/x.gz"]);
-        let folder = folder.path();
-        symlink(".", folder.join("here")).unwrap();
-        symlink("..", folder.join("b/up")).unwrap();
-        symlink("b", folder.join("same")).unwrap();
-        symlink("nowhere", folder.join("dangling")).unwrap();
-        assert_eq!(found(folder, "**/*.gz").await, ["a.gz", "b/x.gz", "same/x.gz"]);
+        let dir = dir_with(&["a.gz", "b/x.gz"]);
+        let dir = dir.path();
+        symlink(".", dir.join("here")).unwrap();
+        symlink("..", dir.join("b/up")).unwrap();
+        symlink("b", dir.join("same")).unwrap();
+        symlink("nowhere", dir.join("dangling")).unwrap();
+        assert_eq!(found(dir, "**/*.gz").await, ["a.gz", "b/x.gz", "same/x.gz"]);
         // Without `**`, a looping link is followed as many times as the pattern specifies.
-        assert_eq!(found(folder, "*/a.gz").await, ["here/a.gz"]);
-        assert_eq!(found(folder, "here/here/*.gz").await, ["here/here/a.gz"]);
+        assert_eq!(found(dir, "*/a.gz").await, ["here/a.gz"]);
+        assert_eq!(found(dir, "here/here/*.gz").await, ["here/here/a.gz"]);
     }
 
     #[tokio::test]
     async fn unreadable_entries_are_reported_in_order_and_non_utf8_names_match() {
-        let folder = dir_with(&["a.gz", "z.gz", ".x.gz.doldam-part"]);
-        let folder = folder.path();
-        symlink("loop", folder.join("loop")).unwrap();
-        fs::write(folder.join(OsStr::from_bytes(b"t\xe4.gz")), "Latin-1").unwrap();
-        let seen = found(folder, "**/*.gz").await;
+        let dir = dir_with(&["a.gz", "z.gz", ".x.gz.doldam-part"]);
+        let dir = dir.path();
+        symlink("loop", dir.join("loop")).unwrap();
+        fs::write(dir.join(OsStr::from_bytes(b"t\xe4.gz")), "Latin-1").unwrap();
+        let seen = found(dir, "**/*.gz").await;
         assert_eq!([&seen[0], &seen[2], &seen[3]], ["a.gz", "t\u{fffd}.gz", "z.gz"]);
         assert!(seen[1].starts_with("error: cannot read ") && seen[1].contains("loop"), "{seen:?}");
         // The temporary file of an interrupted download matches only a pattern that names such files explicitly.
-        let nothing = found(folder, "*.doldam-part").await;
+        let nothing = found(dir, "*.doldam-part").await;
         assert!(nothing[0].ends_with("no local file matches"), "{nothing:?}");
-        assert_eq!(found(folder, ".*.doldam-part").await, [".x.gz.doldam-part"]);
+        assert_eq!(found(dir, ".*.doldam-part").await, [".x.gz.doldam-part"]);
     }
 }

@@ -113,13 +113,13 @@ impl Finished {
 
 /// A temporary directory that serves as both the home directory and the working directory of commands.
 pub(crate) struct Home {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Home {
     /// Creates an empty home directory.
     pub(crate) fn new() -> Self {
-        Self { folder: tempfile::tempdir().unwrap() }
+        Self { directory: tempfile::tempdir().unwrap() }
     }
 
     /// Creates a home directory with a server configuration, and appends `lines` to its `[namenode]` section. The
@@ -135,7 +135,7 @@ impl Home {
 
     /// Returns the path of `name` in this home directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Writes a file in this home directory, creating parent directories as needed. Returns its path.
@@ -149,8 +149,8 @@ impl Home {
     /// Returns a command that runs the `doldam` binary in this home directory with a clean environment.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_doldam"));
-        command.env_clear().env("HOME", self.folder.path()).env("TMPDIR", self.folder.path());
-        command.current_dir(self.folder.path());
+        command.env_clear().env("HOME", self.directory.path()).env("TMPDIR", self.directory.path());
+        command.current_dir(self.directory.path());
         command
     }
 
@@ -375,14 +375,14 @@ pub(crate) fn noise(seed: u8, bytes: usize) -> Vec<u8> {
     doldam_test_support::noise(seed.into(), bytes)
 }
 
-/// Returns the relative path and content of every entry below `folder`. Directory paths end with a slash.
-pub(crate) fn tree(folder: &Path) -> Vec<(String, Vec<u8>)> {
-    fn walk(folder: &Path, prefix: &str, found: &mut Vec<(String, Vec<u8>)>) {
+/// Returns the relative path and content of every entry below `directory`. Directory paths end with a slash.
+pub(crate) fn tree(directory: &Path) -> Vec<(String, Vec<u8>)> {
+    fn walk(directory: &Path, prefix: &str, found: &mut Vec<(String, Vec<u8>)>) {
         let mut names: Vec<_> =
-            std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
         for name in names {
-            let path = folder.join(&name);
+            let path = directory.join(&name);
             let relative = format!("{prefix}{}", name.to_str().unwrap());
             if path.is_dir() {
                 found.push((format!("{relative}/"), Vec::new()));
@@ -393,6 +393,6 @@ pub(crate) fn tree(folder: &Path) -> Vec<(String, Vec<u8>)> {
         }
     }
     let mut found = Vec::new();
-    walk(folder, "", &mut found);
+    walk(directory, "", &mut found);
     found
 }

@@ -77,19 +77,19 @@ pub(super) struct Cluster<'a> {
     address: String,
     namenode: Server,
     datanodes: Vec<Server>,
-    folder: PathBuf,
+    root: PathBuf,
     _ports: Vec<TcpSocket>,
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts a cluster with its data under `folder`, and waits until all datanodes are live.
+    /// Starts a cluster with its data under `root`, and waits until all datanodes are live.
     pub(super) async fn start(
         session: &'a Session,
-        folder: &Path,
+        root: &Path,
         datanodes: usize,
         settings: &str,
     ) -> Result<Self, CommandError> {
-        let config = folder.join("config.toml");
+        let config = root.join("config.toml");
         std::fs::write(&config, settings).map_err(CommandError::local("write", &config))?;
         let program = std::env::current_exe().map_err(CommandError::local("find", "doldam"))?;
         let command = |kind: &str, dir: &str| {
@@ -99,7 +99,7 @@ impl<'a> Cluster<'a> {
                     command.env_remove(name);
                 }
             }
-            command.arg("--config").arg(&config).arg(kind).arg("--dir").arg(folder.join(dir));
+            command.arg("--config").arg(&config).arg(kind).arg("--dir").arg(root.join(dir));
             command
         };
         let held: io::Result<(Vec<_>, Vec<_>)> = (0..=datanodes).map(|_| hold_port()).collect();
@@ -107,17 +107,17 @@ impl<'a> Cluster<'a> {
         let address = addresses.remove(0);
         let mut namenode = command("namenode", "namenode");
         namenode.args(["--listen", &address]);
-        let namenode = Server::start(namenode, &folder.join("namenode.log"))?;
+        let namenode = Server::start(namenode, &root.join("namenode.log"))?;
         let mut servers = Vec::new();
         for (index, listen) in addresses.iter().enumerate() {
             let name = format!("datanode-{index}");
             let mut datanode = command("datanode", &name);
             datanode.args(["--listen", listen, "--namenode", &address]);
-            servers.push(Server::start(datanode, &folder.join(format!("{name}.log")))?);
+            servers.push(Server::start(datanode, &root.join(format!("{name}.log")))?);
         }
-        let folder = folder.to_owned();
+        let root = root.to_owned();
         let datanodes = servers;
-        let cluster = Self { session, address, namenode, datanodes, folder, _ports: ports };
+        let cluster = Self { session, address, namenode, datanodes, root, _ports: ports };
         cluster.wait_until_live(cluster.datanodes.len()).await?;
         Ok(cluster)
     }
@@ -132,7 +132,7 @@ impl<'a> Cluster<'a> {
     /// Returns the index of a datanode that is currently receiving a block, or 0 if there is none.
     pub(super) fn busy(&self) -> usize {
         let is_busy = |index: &usize| {
-            let writing = self.folder.join(format!("datanode-{index}/writing"));
+            let writing = self.root.join(format!("datanode-{index}/writing"));
             std::fs::read_dir(writing).is_ok_and(|mut entries| entries.next().is_some())
         };
         (0..self.datanodes.len()).find(is_busy).unwrap_or(0)
@@ -220,7 +220,7 @@ impl<'a> Cluster<'a> {
         }
         Err(CommandError::Unmet {
             what: format!("timed out after {TRUE_WITHIN:?} waiting until {what}"),
-            next_step: format!("see the logs in {}", self.folder.display()),
+            next_step: format!("see the logs in {}", self.root.display()),
         })
     }
 }

@@ -50,7 +50,7 @@ enum Transfer {
 pub(super) struct Measurements<'a> {
     session: &'a Session,
     cluster: Cluster<'a>,
-    folder: PathBuf,
+    directory: PathBuf,
     bytes: u64,
     block_bytes: u64,
     series: Vec<Series>,
@@ -61,12 +61,12 @@ impl<'a> Measurements<'a> {
     pub(super) async fn prepare(
         session: &'a Session,
         cluster: Cluster<'a>,
-        folder: &Path,
+        directory: &Path,
         bytes: u64,
         block_bytes: u64,
     ) -> Result<Self, CommandError> {
-        let folder = folder.to_owned();
-        let made = Self { session, cluster, folder, bytes, block_bytes, series: Vec::new() };
+        let directory = directory.to_owned();
+        let made = Self { session, cluster, directory, bytes, block_bytes, series: Vec::new() };
         made.write_source().await?;
         Ok(made)
     }
@@ -103,7 +103,7 @@ impl<'a> Measurements<'a> {
         let watch = Watch::start(&self.session.seams.clock, self.bytes / 4);
         let progress = Some(watch.advance());
         let options = PutOptions { create: self.options(), progress, ..PutOptions::default() };
-        let source = self.folder.join("source");
+        let source = self.directory.join("source");
         let put = client.put_file(&source, "/file", options).inspect(|_| watch.ended());
         let inject_fault = async {
             watch.reached().await;
@@ -121,7 +121,7 @@ impl<'a> Measurements<'a> {
         let watch = Watch::start(&self.session.seams.clock, self.bytes / 8);
         let progress = Some(watch.advance());
         let options = GetOptions { progress, ..GetOptions::default() };
-        let target = self.folder.join("target");
+        let target = self.directory.join("target");
         let get = client.get_file("/file", &target, options).inspect(|_| watch.ended());
         let inject_fault = async {
             watch.reached().await;
@@ -247,7 +247,7 @@ impl<'a> Measurements<'a> {
     async fn put(&self, client: &Client, path: &str) -> Result<f64, CommandError> {
         let start = self.session.now();
         let options = PutOptions { create: self.options(), ..PutOptions::default() };
-        let put = client.put_file(&self.folder.join("source"), path, options).await;
+        let put = client.put_file(&self.directory.join("source"), path, options).await;
         put.map_err(CommandError::cluster("store", path))?;
         Ok(megabytes_per_second(self.bytes, self.session.seconds_since(start)))
     }
@@ -255,7 +255,8 @@ impl<'a> Measurements<'a> {
     /// Downloads `path`, which has the size of the source file, and returns the throughput in MB/s.
     async fn get(&self, client: &Client, path: &str) -> Result<f64, CommandError> {
         let start = self.session.now();
-        let got = client.get_file(path, &self.folder.join("target"), GetOptions::default()).await;
+        let got =
+            client.get_file(path, &self.directory.join("target"), GetOptions::default()).await;
         got.map_err(CommandError::cluster("get", path))?;
         let rate = megabytes_per_second(self.bytes, self.session.seconds_since(start));
         self.remove_target().map(|()| rate)
@@ -265,7 +266,7 @@ impl<'a> Measurements<'a> {
     /// writes the new file to disk. That takes longer than the download, and would be mistaken for a stall of the
     /// cluster.
     fn remove_target(&self) -> Result<(), CommandError> {
-        let target = self.folder.join("target");
+        let target = self.directory.join("target");
         std::fs::remove_file(&target).map_err(CommandError::local("remove", &target))
     }
 
@@ -313,7 +314,7 @@ impl<'a> Measurements<'a> {
 
     /// Writes `bytes` random bytes to a new local file and syncs it.
     async fn write_source(&self) -> Result<(), CommandError> {
-        let (path, bytes) = (self.folder.join("source"), self.bytes);
+        let (path, bytes) = (self.directory.join("source"), self.bytes);
         let mut piece = vec![0; PIECE_BYTES];
         self.session.seams.random.fill(&mut piece);
         let target = path.clone();
@@ -337,7 +338,7 @@ impl<'a> Measurements<'a> {
     /// was just deleted, which frees memory. The measured re-replication may have run in either situation, so it is
     /// compared with the fastest copy.
     async fn baseline_copy_rate(&self) -> Result<f64, CommandError> {
-        let (source, target) = (self.folder.join("source"), self.folder.join("bare"));
+        let (source, target) = (self.directory.join("source"), self.directory.join("bare"));
         let mut best = 0.0_f64;
         for _ in 0..BARE_COPIES {
             let start = self.session.now();

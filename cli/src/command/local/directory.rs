@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::CommandError;
 
 /// The directory of a local cluster. It is locked against other processes until this value is dropped.
-pub(crate) struct Folder {
+pub(crate) struct LocalDirectory {
     path: PathBuf,
     seams: Seams,
     _lock: DirLock,
@@ -60,7 +60,7 @@ impl Addresses {
     }
 }
 
-impl Folder {
+impl LocalDirectory {
     /// Locks the directory at `path`, creating it if necessary.
     ///
     /// # Errors
@@ -173,8 +173,8 @@ mod tests {
     fn addresses_persist_and_the_data_directory_is_locked() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("new/data");
-        let folder = Folder::open(&path, &Seams::system()).unwrap();
-        assert_eq!(folder.addresses().unwrap(), Addresses::default());
+        let dir = LocalDirectory::open(&path, &Seams::system()).unwrap();
+        assert_eq!(dir.addresses().unwrap(), Addresses::default());
         let addresses = Addresses {
             namenode: Some("a:1".into()),
             other_namenodes: vec!["a:5".into()],
@@ -182,20 +182,20 @@ mod tests {
             s3: Some("a:6".into()),
             datanodes: vec!["a:2".into(), "a:3".into()],
         };
-        folder.keep(&addresses).unwrap();
-        let error = Folder::open(&path, &Seams::system()).err().unwrap();
+        dir.keep(&addresses).unwrap();
+        let error = LocalDirectory::open(&path, &Seams::system()).err().unwrap();
         assert!(error.to_string().contains("another process"), "{error}");
-        drop(folder);
-        let folder = Folder::open(&path, &Seams::system()).unwrap();
-        assert_eq!(folder.addresses().unwrap(), addresses);
+        drop(dir);
+        let dir = LocalDirectory::open(&path, &Seams::system()).unwrap();
+        assert_eq!(dir.addresses().unwrap(), addresses);
     }
 
     #[test]
     fn a_damaged_list_is_named() {
         let parent = tempfile::tempdir().unwrap();
-        let folder = Folder::open(parent.path(), &Seams::system()).unwrap();
+        let dir = LocalDirectory::open(parent.path(), &Seams::system()).unwrap();
         std::fs::write(parent.path().join("addresses.toml"), "namenode = 7").unwrap();
-        let error = folder.addresses().unwrap_err();
+        let error = dir.addresses().unwrap_err();
         assert!(error.one_line().contains("addresses.toml"), "{}", error.one_line());
     }
 }
