@@ -88,12 +88,6 @@ impl Client {
         settled
     }
 
-    /// The former name of [`wait_for_cleanup`](Self::wait_for_cleanup).
-    #[deprecated(note = "renamed to `wait_for_cleanup`")]
-    pub async fn settle(&self, within: Duration) -> bool {
-        self.wait_for_cleanup(within).await
-    }
-
     /// Returns the id of the connected cluster.
     pub fn cluster_id(&self) -> ClusterId {
         self.inner.hello.cluster

@@ -5,10 +5,6 @@
 
 pub mod status;
 
-/// The former name of [`PlacementRejection`].
-#[deprecated(note = "renamed to `PlacementRejection`")]
-pub type Refusal = PlacementRejection;
-
 #[cfg(test)]
 mod tests;
 

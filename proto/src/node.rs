@@ -134,11 +134,6 @@ impl std::fmt::Display for NodeAddress {
     }
 }
 
-// A re-export, because variants cannot be imported through a type alias.
-/// The former name of [`Locality`].
-#[deprecated(note = "renamed to `Locality`")]
-pub use self::Locality as Nearness;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -193,11 +193,6 @@ impl fmt::Display for Access {
     }
 }
 
-// A re-export, because variants cannot be imported through a type alias.
-/// The former name of [`PermissionClass`].
-#[deprecated(note = "renamed to `PermissionClass`")]
-pub use self::PermissionClass as Who;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -72,19 +72,6 @@ impl Client {
         self.metadata().set_node_mode(wire::SetNodeModeRequest { duration_ms, ..request }).await
     }
 
-    /// The former name of [`enter_maintenance`](Self::enter_maintenance).
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`enter_maintenance`](Self::enter_maintenance).
-    #[deprecated(note = "renamed to `enter_maintenance`")]
-    pub async fn maintain(
-        &self,
-        node: &str,
-        duration: Duration,
-    ) -> Result<DatanodeReport, ClientError> {
-        self.enter_maintenance(node, duration).await
-    }
-
     /// Starts the balancer, which moves blocks until each datanode's utilization is within `threshold_ppm` millionths
     /// of the cluster's.
     ///

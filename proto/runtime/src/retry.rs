@@ -1,4 +1,4 @@
-//! Retry policies: exponential backoff with jitter, and a retry budget. This module does no I/O.
+//! Exponential backoff with jitter. This module does no I/O.
 
 use std::time::Duration;
 
@@ -32,46 +32,6 @@ impl Backoff {
     }
 }
 
-/// Limits retries to a fraction of the requests, so that retries do not add load to a struggling server.
-///
-/// This is a token bucket: each request earns a fraction of a retry, each retry spends a whole one, and the balance is
-/// capped.
-#[derive(Debug, Clone)]
-pub struct RetryBudget {
-    /// The current balance, in hundredths of a retry.
-    saved: u32,
-    saved_max: u32,
-    earned_percent: u32,
-}
-
-impl RetryBudget {
-    /// Creates a budget that allows a burst of `saved_max` retries, and in the long run `earned_percent` retries per
-    /// hundred requests.
-    pub fn new(saved_max: u32, earned_percent: u32) -> Self {
-        let saved = saved_max.saturating_mul(100);
-        Self { saved, saved_max: saved, earned_percent }
-    }
-
-    /// Credits the budget. Call this once for each request, but not for its retries.
-    pub fn on_request(&mut self) {
-        self.saved = self.saved.saturating_add(self.earned_percent).min(self.saved_max);
-    }
-
-    /// Spends one retry if the budget allows it, and returns whether it did.
-    pub fn try_spend(&mut self) -> bool {
-        let left = self.saved.checked_sub(100);
-        self.saved = left.unwrap_or(self.saved);
-        left.is_some()
-    }
-}
-
-impl Default for RetryBudget {
-    /// Allows a burst of ten retries, and in the long run one retry per five requests.
-    fn default() -> Self {
-        Self::new(10, 20)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,17 +61,5 @@ mod tests {
         };
         assert_eq!(pauses(1), pauses(1));
         assert_ne!(pauses(1), pauses(2));
-    }
-
-    #[test]
-    fn a_spent_budget_is_earned_back_by_requests_and_not_beyond_its_bound() {
-        let mut budget = RetryBudget::new(2, 50);
-        assert_eq!([(); 3].map(|()| budget.try_spend()), [true, true, false]);
-        budget.on_request();
-        assert!(!budget.try_spend(), "half a retry is none");
-        budget.on_request();
-        assert!(budget.try_spend());
-        (0..100).for_each(|_| budget.on_request());
-        assert_eq!([(); 3].map(|()| budget.try_spend()), [true, true, false]);
     }
 }

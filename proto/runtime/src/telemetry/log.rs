@@ -131,33 +131,8 @@ pub fn init_logging_with_traces(
 
 /// Returns the log writer, which swallows write errors. The subscriber would report such an error with `eprintln!`,
 /// which panics if that write fails too.
-fn stderr() -> FolderAlias<EscapedLog<LossyWriter<io::Stderr>>> {
-    FolderAlias(EscapedLog(LossyWriter::new(io::stderr())))
-}
-
-/// A log writer that duplicates the `directory` field of a JSON log record as `folder`, the name that earlier releases
-/// used. Each `write` must be one whole record, which the `tracing` subscriber ensures.
-struct FolderAlias<W>(W);
-
-impl<W: io::Write> io::Write for FolderAlias<W> {
-    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
-        self.0.write_all(with_folder(record).as_ref().map_or(record, String::as_bytes))?;
-        Ok(record.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
-/// Returns the log record with a `folder` field added, or `None` if it is not a JSON record with a `directory` field.
-fn with_folder(record: &[u8]) -> Option<String> {
-    let record = str::from_utf8(record).ok().filter(|record| record.starts_with('{'))?;
-    // Quotes inside JSON strings are escaped, so this pattern can match only a key.
-    let (before, rest) = record.split_once(",\"directory\":")?;
-    let value: serde_json::Value =
-        serde_json::Deserializer::from_str(rest).into_iter().next()?.ok()?;
-    Some(format!("{before},\"folder\":{value},\"directory\":{rest}"))
+fn stderr() -> EscapedLog<LossyWriter<io::Stderr>> {
+    EscapedLog(LossyWriter::new(io::stderr()))
 }
 
 fn parse_filter(filter: &str) -> Result<EnvFilter, LogError> {
@@ -177,22 +152,6 @@ mod tests {
         }
         let refusal = parse_filter("info,doldam=loud").unwrap_err();
         assert_eq!(refusal.to_string(), "invalid log filter \"info,doldam=loud\"");
-    }
-
-    #[test]
-    fn only_json_records_repeat_the_directory_as_folder() {
-        let written = |record: &str| {
-            let mut log = FolderAlias(Vec::new());
-            io::Write::write_all(&mut log, record.as_bytes()).unwrap();
-            String::from_utf8(log.0).unwrap()
-        };
-        assert_eq!(
-            written(r#"{"level":"INFO","directory":"/a\",b","node":1}"#),
-            r#"{"level":"INFO","folder":"/a\",b","directory":"/a\",b","node":1}"#
-        );
-        for record in [r#"{"path":",\"directory\":\"/a\""}"#, r#"INFO path=,"directory":"/a""#] {
-            assert_eq!(written(record), record);
-        }
     }
 
     #[test]
