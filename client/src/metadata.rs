@@ -62,8 +62,11 @@ pub(crate) use lease::Lease;
 use lease::Leases;
 use method::Method;
 use requests::RequestIds;
+pub(crate) use retry::cause_of;
 use retry::{Attempt, Retry};
-pub(crate) use retry::{cause_of, default_if_unimplemented, explain_unimplemented};
+
+/// Namenodes of these versions ignore parts of a request, so their results could be wrong.
+const UNSUPPORTED_VERSIONS: [&str; 2] = ["0.1.0", "0.1.1"];
 pub(crate) use write_calls::{Appended, Recovered};
 
 use crate::config::ClientConfig;
@@ -389,7 +392,7 @@ impl Metadata {
                 .send(endpoint.channel(), self.signed(request, trace))
                 .await?
                 .into_inner();
-            let hello = Self::check_hello(&answer)?;
+            let hello = Self::check_hello(&endpoint.address, &answer)?;
             let view =
                 answer.group.clone().map(|view| self.endpoints.without_invalid_addresses(view));
             let (epoch, version) = view.as_ref().map_or((0, 0), |view| (view.epoch, view.version));
@@ -413,10 +416,13 @@ impl Metadata {
         })
     }
 
-    fn check_hello(answer: &wire::HelloResponse) -> Result<Hello, FsError> {
+    fn check_hello(address: &str, answer: &wire::HelloResponse) -> Result<Hello, FsError> {
         if answer.protocol_version != PROTOCOL_VERSION {
             let (expected, found) = (answer.protocol_version, PROTOCOL_VERSION);
             return Err(FsError::WrongVersion { expected, found });
+        }
+        if UNSUPPORTED_VERSIONS.contains(&answer.version.as_str()) {
+            return Err(FsError::needs_upgrade(format!("the namenode at {address}")));
         }
         let malformed = |field: &str, why: &str| FsError::InvalidArgument {
             field: format!("{field} of the namenode's greeting"),

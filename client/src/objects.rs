@@ -37,7 +37,7 @@ pub struct NewObject {
     pub conditions: Conditions,
     /// Its mode. `None` has the meaning of [`WriteOptions::permissions`].
     pub permissions: Option<Permissions>,
-    /// The canned ACL. Only older namenodes use `permissions` in its place.
+    /// The canned ACL, which takes precedence over `permissions`.
     pub canned: wire::CannedAcl,
     /// The file that it copies.
     pub source: Option<Original>,
@@ -72,11 +72,6 @@ impl ObjectWriter {
         self.end.get_or_init(|| end);
         Box::pin(self.file.close())
     }
-}
-
-fn needs_upgrade() -> ClientError {
-    let why = "available only after all namenodes are upgraded".to_owned();
-    FsError::NotAllowed { path: "S3".to_owned(), why }.into()
 }
 
 impl Client {
@@ -177,17 +172,7 @@ impl Client {
         &self,
         request: wire::ListUploadsRequest,
     ) -> Call<'_, wire::ListUploadsResponse> {
-        Box::pin(async move {
-            let is_new = request.name.is_none();
-            match self.metadata().query("list uploads", &method::LIST_UPLOADS, request).await {
-                Err(ClientError::Refused(FsError::InvalidPath { path, .. }))
-                    if is_new && path.is_empty() =>
-                {
-                    Err(needs_upgrade())
-                }
-                page => page,
-            }
-        })
+        Box::pin(self.metadata().query("list uploads", &method::LIST_UPLOADS, request))
     }
 
     /// Returns a multipart upload with one page of its parts.
@@ -199,17 +184,11 @@ impl Client {
     /// Makes a change that needs no data. Returns the id of the multipart upload that it started, if any.
     pub fn change_object(&self, name: ObjectName, change: Change) -> Call<'_, Bytes> {
         Box::pin(async move {
-            let changed =
-                self.metadata().change_object(name, change, &self.metadata().new_trace()).await;
-            match changed {
-                // An older namenode drops a change that it does not know.
-                Err(ClientError::Refused(FsError::InvalidArgument { field, why }))
-                    if field == "command" && why == "is empty" =>
-                {
-                    Err(needs_upgrade())
-                }
-                changed => Ok(changed?.upload_id),
-            }
+            Ok(self
+                .metadata()
+                .change_object(name, change, &self.metadata().new_trace())
+                .await?
+                .upload_id)
         })
     }
 
@@ -226,11 +205,6 @@ impl Client {
         })
     }
 
-    /// Returns the mode that keeps a copy of `source` as private as it is.
-    pub fn permissions_of_copy(&self, source: &FileReader) -> Option<Permissions> {
-        permissions_of_copy(source.status(), self.config().umask)
-    }
-
     /// Returns the settings of the directory `bucket`. They include the lifecycle rules only if the user may read it.
     pub fn bucket_settings(&self, bucket: &str) -> Call<'_, wire::BucketSettings> {
         let name = Some(ObjectName { bucket: bucket.to_owned(), key: String::new() });
@@ -238,11 +212,7 @@ impl Client {
         Box::pin(async move {
             let info =
                 self.metadata().query("stat a bucket", &method::STAT_OBJECT, request).await?;
-            let none = || wire::BucketSettings {
-                lifecycle: Some(wire::Lifecycle::default()),
-                ..Default::default()
-            };
-            Ok(info.settings.map_or_else(none, |settings| *settings))
+            Ok(*info.settings.ok_or_else(|| bad_answer("a bucket without settings"))?)
         })
     }
 
@@ -261,15 +231,7 @@ impl Client {
 
     /// Returns S3 credentials derived from this client's access key. They are temporary if `request` has limits.
     pub fn s3_key_with(&self, request: wire::S3KeyRequest) -> Call<'_, wire::S3KeyResponse> {
-        Box::pin(async move {
-            let is_temporary = request != wire::S3KeyRequest::default();
-            let key =
-                self.metadata().query("get the S3 credentials", &method::S3_KEY, request).await?;
-            if is_temporary && key.session_token.is_empty() {
-                return Err(needs_upgrade());
-            }
-            Ok(key)
-        })
+        Box::pin(self.metadata().query("get the S3 credentials", &method::S3_KEY, request))
     }
 
     /// Has the leader verify a signature. This client must present the certificate of a gateway or a namenode.

@@ -286,6 +286,12 @@ impl FsError {
         matches!(self, Self::NotAllowed { why, .. } if why.starts_with(LINK))
     }
 
+    /// Returns the error for a `peer` whose release is too old for what is asked of it.
+    pub fn needs_upgrade(peer: impl Into<String>) -> Self {
+        let why = format!("its release is too old; upgrade it to {}", env!("CARGO_PKG_VERSION"));
+        Self::NotAllowed { path: peer.into(), why }
+    }
+
     /// Returns the error for a change that is refused because the cluster is in safe mode.
     pub fn safe_mode() -> Self {
         Self::NotAllowed { path: "cluster".to_owned(), why: SAFE_MODE.to_owned() }

@@ -1,7 +1,6 @@
 //! Interprets local paths that no shell has expanded, as in settings, unit files and quoted arguments.
 //!
-//! A path that exists always means itself, so a directory that an earlier release created under a name such as `~`
-//! still opens.
+//! A path that exists always means itself, so a directory with a name such as `~` opens.
 
 use std::path::{Path, PathBuf};
 

@@ -202,7 +202,7 @@ async fn delete(
     Ok(DeletedRecord { path: path.to_string(), trash_path: None })
 }
 
-/// Returns the directories with snapshots that the user can see. A namenode of an earlier release cannot list them.
+/// Returns the directories with snapshots that the user can see.
 async fn with_snapshots(client: &Client) -> Vec<FsPath> {
     let (mut found, mut managed) = (Vec::new(), client.managed_directories());
     while found.len() < SNAPSHOTTED_MAX

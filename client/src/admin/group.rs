@@ -69,7 +69,7 @@ pub struct Member {
     pub lag: u64,
     /// The member's software version; empty if unknown.
     pub version: String,
-    /// The member's health. A namenode of release 0.1.0 calls every reachable member healthy.
+    /// The member's health.
     pub health: MemberHealth,
     /// Why the member is not healthy; empty if it is.
     pub problem: String,
@@ -231,7 +231,6 @@ impl From<wire::Member> for Member {
             wire::MemberRole::Learner | wire::MemberRole::Unspecified => MemberRole::Learner,
         };
         let health = match wire::MemberHealth::try_from(member.health) {
-            Ok(wire::MemberHealth::Unspecified) if member.reachable => MemberHealth::Healthy,
             Ok(wire::MemberHealth::Healthy) => MemberHealth::Healthy,
             Ok(wire::MemberHealth::Unspecified | wire::MemberHealth::Unreachable) => {
                 MemberHealth::Unreachable

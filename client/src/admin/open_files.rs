@@ -78,7 +78,7 @@ impl Client {
     }
 }
 
-/// The files that are being written. All numbers are 0 if the namenode has version 0.1.0.
+/// The files that are being written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct OpenFiles {

@@ -210,7 +210,7 @@ impl Probe {
                 Err(status) if status.code() == Code::DeadlineExceeded => {
                     return Err(cause_of(&status));
                 }
-                Err(_too_old_or_lost) => break,
+                Err(_lost) => break,
             };
             if view.group_id.is_empty() || view.epoch != 0 {
                 break;
@@ -237,7 +237,8 @@ impl Probe {
             });
             let answer = answer?.into_inner();
             self.answer_us = Some(micros_since(started, seams));
-            self.clock_ahead_ms = clock_ahead(answer.wall_ms, asked_ms, seams.clock.wall_ms());
+            self.clock_ahead_ms =
+                Some(clock_ahead(answer.wall_ms, asked_ms, seams.clock.wall_ms()));
             (self.version, self.exposed) = (Some(answer.version), answer.exposed);
         }
         Ok(())
@@ -320,12 +321,11 @@ fn micros_since(started: Uptime, seams: &Seams) -> u64 {
     u64::try_from(seams.clock.now().saturating_sub(started).as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Returns how far the namenode's clock is ahead of ours at the midpoint of the round trip, in milliseconds. Returns
-/// `None` for an older namenode, which does not report its time.
-fn clock_ahead(theirs: u64, asked: u64, answered: u64) -> Option<i64> {
+/// Returns how far the namenode's clock is ahead of ours at the midpoint of the round trip, in milliseconds.
+fn clock_ahead(theirs: u64, asked: u64, answered: u64) -> i64 {
     let ours = asked / 2 + answered / 2;
     let limited = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    (theirs != 0).then(|| limited(theirs).saturating_sub(limited(ours)))
+    limited(theirs).saturating_sub(limited(ours))
 }
 
 #[cfg(test)]
@@ -334,9 +334,8 @@ mod tests {
 
     #[test]
     fn clock_skew_is_measured_from_the_midpoint_of_the_request() {
-        assert_eq!(clock_ahead(1_000, 100, 300), Some(800));
-        assert_eq!(clock_ahead(100, 1_000, 1_000), Some(-900));
-        assert_eq!(clock_ahead(0, 1_000, 1_000), None);
-        assert!(clock_ahead(u64::MAX, 0, u64::MAX).is_some());
+        assert_eq!(clock_ahead(1_000, 100, 300), 800);
+        assert_eq!(clock_ahead(100, 1_000, 1_000), -900);
+        assert_eq!(clock_ahead(u64::MAX, 0, u64::MAX), 0);
     }
 }

@@ -119,7 +119,7 @@ pub(crate) fn source_of(file: &OpenFile) -> CopySource {
     CopySource { path: file.path().to_string(), inode_id: file.status.inode.0 }
 }
 
-/// Returns the permissions of `source` under `umask`, for a namenode that does not decide those of a copy itself.
+/// Returns the permissions of `source` under `umask`. A copy has them until it is visible.
 pub(crate) fn permissions_of_copy(source: &FileStatus, umask: u32) -> Option<Permissions> {
     let mode = Permissions::new(source.permissions.bits() & 0o777)?;
     Some(mode.with_acl(source.permissions.has_acl()).for_copy().with_umask(umask))

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::method::{self, Method};
-use super::retry::{Retry, cause_of, explain_unimplemented};
+use super::retry::{Retry, cause_of};
 use super::{Endpoint, Metadata, bad_answer, within_deadline};
 use crate::admin::{BalanceReport, ClusterReport, ClusterStatus, DatanodeReport, RepairReport};
 use crate::error::{ClientError, NamenodeFailure};
@@ -105,8 +105,7 @@ impl Metadata {
         &self,
         request: wire::ScaleNodesRequest,
     ) -> Result<wire::ScaleNodesResponse, ClientError> {
-        let answer = self.call_admin(self.changing("scale nodes"), &method::SCALE_NODES, request);
-        answer.await.map_err(|error| explain_unimplemented(error, "scaling"))
+        self.call_admin(self.changing("scale nodes"), &method::SCALE_NODES, request).await
     }
 
     pub(crate) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, ClientError> {

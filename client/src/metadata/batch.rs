@@ -4,7 +4,6 @@
 //! when one of them ends. Only a call's first attempt is batched, and never with the call of another user.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,16 +29,14 @@ const WAIT_MAX: Duration = Duration::from_millis(5);
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
 type Outcome = Result<Response<Bytes>, Status>;
-/// A call, and the receiver of its outcome. `None` means that the call was not made, and must be sent alone.
-type Waiting = (wire::BatchedCall, oneshot::Sender<Option<Outcome>>);
+/// A call, and the receiver of its outcome.
+type Waiting = (wire::BatchedCall, oneshot::Sender<Outcome>);
 
 /// The batches for one namenode.
 #[derive(Debug, Default)]
 pub(super) struct Batches {
     reads: Queue,
     changes: Queue,
-    /// Whether the namenode is too old for batches.
-    is_unsupported: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -84,16 +81,15 @@ pub(super) async fn send(
     request: Request<Bytes>,
 ) -> Outcome {
     let batches = &endpoint.batches;
-    let fits = request.get_ref().len() <= REQUEST_BYTES_MAX
-        && !batches.is_unsupported.load(Ordering::Relaxed);
+    let fits = request.get_ref().len() <= REQUEST_BYTES_MAX;
     let method = batched_method(path).filter(|_| fits);
     let permit = method.and_then(|method| batches.queue(method).in_flight.try_acquire().ok());
     if let Some(method) = method.filter(|_| permit.is_none())
         && let Some(outcome) = join(endpoint, method, &request)
-        && let Some(outcome) =
-            outcome.await.map_err(|_| Status::cancelled("the batch has no result for the call"))?
     {
-        return outcome;
+        return outcome
+            .await
+            .map_err(|_| Status::cancelled("the batch has no result for the call"))?;
     }
     method::send(endpoint.channel(), path, request).await
 }
@@ -104,7 +100,7 @@ fn join(
     endpoint: &Arc<Endpoint>,
     method: BatchedMethod,
     request: &Request<Bytes>,
-) -> Option<oneshot::Receiver<Option<Outcome>>> {
+) -> Option<oneshot::Receiver<Outcome>> {
     let mut headers = request.metadata().clone().into_headers();
     headers.remove(TRACE_KEY);
     let trace = extract_trace(request.metadata()).to_string();
@@ -157,14 +153,12 @@ async fn send_batch(
     match response.map(Response::into_parts) {
         Ok((headers, response, _)) => {
             for (reply, result) in replies.into_iter().zip(response.results) {
-                _ = reply.send(Some(outcome_of(result, headers.clone()))); // The caller may have stopped waiting.
+                _ = reply.send(outcome_of(result, headers.clone())); // The caller may have stopped waiting.
             }
         }
         Err(status) => {
-            let is_unsupported = status.code() == Code::Unimplemented;
-            endpoint.batches.is_unsupported.fetch_or(is_unsupported, Ordering::Relaxed);
             for reply in replies {
-                _ = reply.send((!is_unsupported).then(|| Err(status.clone())));
+                _ = reply.send(Err(status.clone()));
             }
         }
     }

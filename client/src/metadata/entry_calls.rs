@@ -1,6 +1,5 @@
 //! The namenode calls that return an [`Entry`].
 
-use doldam_proto::FsError;
 use doldam_proto::acl::AclEntry;
 use doldam_proto::file::Entry;
 use doldam_proto::id::InodeId;
@@ -9,7 +8,6 @@ use doldam_proto::wire;
 use doldam_proto::wire::entry_command::Change;
 
 use super::calls::{call, change};
-use super::retry::explain_unimplemented;
 use super::{Metadata, bad_answer};
 use crate::error::ClientError;
 use crate::namespace::entry::{EntryPage, FullEntry};
@@ -77,10 +75,6 @@ impl Metadata {
         };
         let trace = self.new_trace();
         let answer = call!(self.LIST("list", self.timeouts(), &trace, request)).await?;
-        if !answer.with_attributes {
-            let why = "available only after all namenodes are upgraded".to_owned();
-            return Err(FsError::NotAllowed { path: "mirroring".to_owned(), why }.into());
-        }
         if answer.attributes.len() != answer.entries.len()
             || (answer.more && answer.entries.is_empty())
         {
@@ -117,8 +111,6 @@ impl Metadata {
         let command = Some(wire::EntryCommand { path: path.to_string(), change: Some(change) });
         let request = wire::ChangeEntryRequest { request: guard.id(), command };
         let trace = self.new_trace();
-        let answer =
-            change!(self.CHANGE_ENTRY("change entry", self.timeouts(), &trace, request)).await;
-        answer.map_err(|error| explain_unimplemented(error, "symbolic links and writable mounts"))
+        change!(self.CHANGE_ENTRY("change entry", self.timeouts(), &trace, request)).await
     }
 }

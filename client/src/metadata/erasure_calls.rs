@@ -5,7 +5,6 @@ use doldam_proto::wire;
 
 use super::Metadata;
 use super::calls::{call, change};
-use super::retry::default_if_unimplemented;
 use crate::error::ClientError;
 
 impl Metadata {
@@ -28,9 +27,7 @@ impl Metadata {
     ) -> Result<wire::GetErasurePolicyResponse, ClientError> {
         let request = wire::GetErasurePolicyRequest { path: path.to_string() };
         let trace = self.new_trace();
-        default_if_unimplemented(
-            call!(self.GET_ERASURE_POLICY("get a policy", self.timeouts(), &trace, request)).await,
-        )
+        call!(self.GET_ERASURE_POLICY("get a policy", self.timeouts(), &trace, request)).await
     }
 
     pub(crate) async fn list_erasure_policies(
@@ -38,8 +35,6 @@ impl Metadata {
         after: u64,
     ) -> Result<wire::ListErasurePoliciesResponse, ClientError> {
         let (request, trace) = (wire::ListErasurePoliciesRequest { after }, self.new_trace());
-        default_if_unimplemented(
-            call!(self.LIST_ERASURE_POLICIES("list", self.timeouts(), &trace, request)).await,
-        )
+        call!(self.LIST_ERASURE_POLICIES("list", self.timeouts(), &trace, request)).await
     }
 }

@@ -139,9 +139,7 @@ impl Metadata {
                 Ok(self.endpoints.update(|known| known.handle_view(address, valid)).then_some(view))
             }
             Err(status) => {
-                if status.code() != Code::Unimplemented {
-                    self.endpoints.update(|known| known.handle_failed_poll(address));
-                }
+                self.endpoints.update(|known| known.handle_failed_poll(address));
                 Err(status)
             }
         }

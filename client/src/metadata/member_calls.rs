@@ -104,33 +104,15 @@ impl Metadata {
         }
     }
 
-    /// Returns one namenode's membership view of its group. A namenode whose release does not support groups is
-    /// described as a lone namenode.
+    /// Returns one namenode's membership view of its group.
     async fn view_of(
         &self,
         endpoint: &Arc<Endpoint>,
         within: Duration,
     ) -> Result<wire::GroupView, Status> {
-        match self.request_view(endpoint, None, within).await {
-            Ok(view) => view.ok_or_else(|| {
-                Status::unavailable(
-                    "it is starting, or belongs to another cluster or a retired group",
-                )
-            }),
-            Err(status) if status.code() == Code::Unimplemented => {
-                let trace = self.new_trace();
-                let (_, response) = within_deadline(within, self.greet(endpoint, &trace)).await?;
-                let member = wire::Member {
-                    address: endpoint.address.clone(),
-                    role: wire::MemberRole::Leader as i32,
-                    reachable: true,
-                    version: response.version,
-                    ..wire::Member::default()
-                };
-                Ok(wire::GroupView { members: vec![member], ..wire::GroupView::default() })
-            }
-            Err(status) => Err(status),
-        }
+        self.request_view(endpoint, None, within).await?.ok_or_else(|| {
+            Status::unavailable("it is starting, or belongs to another cluster or a retired group")
+        })
     }
 
     /// Moves the leadership to `to`, or to any follower if that is empty.

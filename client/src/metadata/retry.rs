@@ -78,34 +78,15 @@ fn judge(address: &str, status: &Status) -> Verdict {
             | Code::Internal
             | Code::Aborted
             | Code::DataLoss => lost(Failure::Lost),
+            Code::Unimplemented => {
+                Verdict::Final(FsError::needs_upgrade(format!("the namenode at {address}")).into())
+            }
             code => Verdict::Final(ClientError::BadAnswer {
                 peer: format!("the namenode at {address}"),
                 what: format!("{code:?}: {}", status.message()),
             }),
         },
     }
-}
-
-/// Whether a call failed because the namenode's release does not have its method.
-fn is_unimplemented(error: &ClientError) -> bool {
-    let prefix = format!("{:?}: ", Code::Unimplemented);
-    matches!(error, ClientError::BadAnswer { what, .. } if what.starts_with(&prefix))
-}
-
-/// Returns an empty response for a namenode that is too old to have anything to report.
-pub(crate) fn default_if_unimplemented<A: Default>(
-    response: Result<A, ClientError>,
-) -> Result<A, ClientError> {
-    response.or_else(|error| if is_unimplemented(&error) { Ok(A::default()) } else { Err(error) })
-}
-
-/// Replaces the error of a namenode that is too old for `feature`.
-pub(crate) fn explain_unimplemented(error: ClientError, feature: &str) -> ClientError {
-    if !is_unimplemented(&error) {
-        return error;
-    }
-    let why = "available only after all namenodes are upgraded".to_owned();
-    FsError::NotAllowed { path: feature.to_owned(), why }.into()
 }
 
 /// Returns the innermost cause of `status`, which is the most useful: "connection refused" rather than "transport
@@ -510,10 +491,13 @@ mod tests {
         let late = judge("a:1", &Status::deadline_exceeded("no answer within 1.0 s"));
         let Verdict::Lost { failure: Failure::Silent, cause } = late else { panic!("{late:?}") };
         assert_eq!(cause, "no answer within 1.0 s");
-        let foreign = judge("a:1", &Status::unimplemented("what?"));
+        let foreign = judge("a:1", &Status::out_of_range("what?"));
         let Verdict::Final(ClientError::BadAnswer { peer, what }) = foreign else {
             panic!("{foreign:?}")
         };
-        assert_eq!((&peer[..], &what[..]), ("the namenode at a:1", "Unimplemented: what?"));
+        assert_eq!((&peer[..], &what[..]), ("the namenode at a:1", "OutOfRange: what?"));
+        let unknown = judge("a:1", &Status::unimplemented(""));
+        let Verdict::Final(ClientError::Refused(refusal)) = unknown else { panic!("{unknown:?}") };
+        assert_eq!(refusal, FsError::needs_upgrade("the namenode at a:1"));
     }
 }

@@ -87,7 +87,7 @@ impl Client {
         self.metadata().entry(&parse(path.as_ref())?, None).await
     }
 
-    /// Like [`entry`](Self::entry). A namenode older than 0.1.2 ignores the conditions. Cancel-safe.
+    /// Like [`entry`](Self::entry). Cancel-safe.
     ///
     /// # Errors
     /// Fails if a condition is not met, and in the same cases as [`stat`](Self::stat).
@@ -139,7 +139,7 @@ impl Client {
     /// [`ClientError::is_link`] is true, and a path through one fails with [`FsError::NotADirectory`].
     ///
     /// # Errors
-    /// Fails if the path exists, its parent does not, the target is invalid, or a namenode is older than 0.1.2.
+    /// Fails if the path exists, its parent does not, or the target is invalid.
     pub async fn symlink(
         &self,
         target: impl AsRef<str>,
@@ -166,7 +166,7 @@ impl Client {
     /// returned status has no content summary.
     ///
     /// # Errors
-    /// Fails if the path exists, its parent does not, or a namenode is older than 0.1.2.
+    /// Fails if the path exists, or its parent does not.
     pub async fn create_dir(
         &self,
         path: impl AsRef<str>,
@@ -182,7 +182,7 @@ impl Client {
     /// Permanently deletes a file or a symbolic link.
     ///
     /// # Errors
-    /// Fails if the path does not exist or is a directory, a condition is not met, or a namenode is older than 0.1.2.
+    /// Fails if the path does not exist or is a directory, or a condition is not met.
     pub async fn remove_file(&self, pinned: &PinnedPath) -> Result<(), ClientError> {
         self.remove_entry(pinned, false).await
     }
@@ -190,7 +190,7 @@ impl Client {
     /// Deletes an empty directory.
     ///
     /// # Errors
-    /// Fails if the path is not an empty directory, a condition is not met, or a namenode is older than 0.1.2.
+    /// Fails if the path is not an empty directory, or a condition is not met.
     pub async fn remove_dir(&self, pinned: &PinnedPath) -> Result<(), ClientError> {
         self.remove_entry(pinned, true).await
     }
@@ -207,7 +207,7 @@ impl Client {
     /// Like [`rename`](Self::rename), with conditions for both paths.
     ///
     /// # Errors
-    /// Also fails if a condition is not met, or a namenode is older than 0.1.2.
+    /// Also fails if a condition is not met.
     pub async fn rename_pinned(
         &self,
         from: &PinnedPath,
@@ -227,7 +227,7 @@ impl Client {
     /// The returned status has no content summary or policy.
     ///
     /// # Errors
-    /// Fails if the path does not exist, the caller may not make every change, or a namenode is older than 0.1.2.
+    /// Fails if the path does not exist, or the caller may not make every change.
     pub async fn change_entry(
         &self,
         path: impl AsRef<str>,

@@ -17,7 +17,7 @@ impl Client {
     /// opens that file even if it has already left `path`. Cancel-safe.
     ///
     /// The caller must be allowed to read the file at its new path. It must also own the file, or be allowed to list
-    /// all its ancestors. Namenodes before version 0.1.2 follow no renames.
+    /// all its ancestors.
     ///
     /// # Errors
     /// Fails like `open`, and with [`FsError::FileChanged`] if another file has replaced `inode`.

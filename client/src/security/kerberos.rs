@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::status::unless_zero;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::metadata::{default_if_unimplemented, explain_unimplemented, method};
+use crate::metadata::method;
 
 /// A value of `hadoop.rpc.protection`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -160,8 +160,7 @@ impl Client {
 
     /// Returns the Kerberos settings, the proxy rules and the namenodes' keytabs.
     pub async fn kerberos_status(&self) -> Result<KerberosStatus, ClientError> {
-        let status = self.query_kerberos("").await;
-        Ok(default_if_unimplemented(status)?.into())
+        Ok(self.query_kerberos("").await?.into())
     }
 
     /// Returns the user as whom `principal` would log in, or why its login would be refused.
@@ -172,8 +171,7 @@ impl Client {
         if principal.is_empty() {
             return Ok(Err("the principal is empty".to_owned()));
         }
-        let response = self.query_kerberos(principal).await;
-        let response = response.map_err(|error| explain_unimplemented(error, "Kerberos"))?;
+        let response = self.query_kerberos(principal).await?;
         Ok(unless_zero(response.mapped_user).ok_or(response.mapping_refusal))
     }
 
@@ -211,8 +209,7 @@ impl Client {
         mut request: wire::KerberosSignInRequest,
     ) -> Result<wire::KerberosSignInResponse, ClientError> {
         request.attempt = self.metadata().seams.random.next_id().to_vec().into();
-        let query = self.metadata().query("log in", &method::KERBEROS_SIGN_IN, request);
-        default_if_unimplemented(query.await)
+        self.metadata().query("log in", &method::KERBEROS_SIGN_IN, request).await
     }
 
     async fn query_kerberos(

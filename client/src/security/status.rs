@@ -85,7 +85,7 @@ pub struct SecurityStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub ca_id: u64,
-    /// The valid join tokens, without their secrets. Earlier releases list none.
+    /// The valid join tokens, without their secrets.
     #[doc(hidden)]
     #[serde(skip)]
     pub valid_join_tokens: Vec<wire::JoinTokenStatus>,

@@ -63,7 +63,7 @@ pub(crate) struct NewFile<'a> {
     /// The name of the file whose permissions it is to keep, or empty.
     pub(crate) replaced_name: &'a str,
     pub(crate) object: Option<&'a ObjectStart>,
-    /// The file that it copies. With this or `canned`, `options.permissions` is only for older namenodes.
+    /// The file that it copies. With this or `canned`, `options.permissions` applies only until the file is visible.
     pub(crate) source: Option<&'a CopySource>,
     pub(crate) canned: CannedAcl,
     pub(crate) spare: Option<&'a SpareBlock>,

@@ -238,8 +238,7 @@ impl Spare {
             created => created?,
         };
         let Some(status) = created.completed else {
-            // An older namenode has started an ordinary write.
-            return inner.metadata.abandon(created.inode, trace).await.map(|()| None);
+            return Err(bad_answer("an open file instead of a complete one"));
         };
         if let Some(block) = created.first {
             inner.spares.keep(Self { holder, block, replication, allocated: Instant::now() });

@@ -77,14 +77,15 @@ async fn an_interrupted_walk_resumes_only_where_the_namenode_confirms_it() {
         assert!(walks.lock().is_empty());
         let name = |result: Result<_, ClientError>| match result {
             Ok(doldam_client::FsckFile { path, .. }) => path,
-            Err(error) => format!("{:?}", error.refusal().unwrap()),
+            Err(ClientError::Refused(refusal)) => format!("{refusal:?}"),
+            Err(error) => format!("{:?}", error.kind()),
         };
         results.into_iter().map(name).collect::<Vec<_>>()
     };
     let twice = vec![("/a", vec![at("/a"), at("/c"), lost()]), ("/c", vec![at("/c"), found("/d")])];
     assert_eq!(outcome(twice).await, ["/a", "/d"]);
-    let older_leader = vec![("/a", vec![at(""), found("/a")])];
-    assert_eq!(outcome(older_leader).await, ["/a", "AnswerLost"]);
+    let starts_over = vec![("/a", vec![at(""), found("/a")])];
+    assert_eq!(outcome(starts_over).await, ["/a", "Mismatch"]);
     let without_progress = vec![("/a", vec![at("/a"), lost()]); 5];
     assert_eq!(outcome(without_progress).await, ["/a", "AnswerLost"]);
 }

@@ -86,6 +86,14 @@ async fn a_namenode_of_another_version_is_refused() {
 }
 
 #[tokio::test]
+async fn a_namenode_of_an_unsupported_release_must_be_upgraded() {
+    let other = FakeCluster::start(0).await;
+    other.namenode.set_hello(|hello| hello.version = "0.1.1".to_owned());
+    let error = connect(&[other.namenode.address()], config()).await.unwrap_err();
+    assert!(error.to_string().contains("too old; upgrade it"), "{error}");
+}
+
+#[tokio::test]
 async fn a_busy_namenode_is_retried_with_the_same_request() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
@@ -209,13 +217,11 @@ async fn settings_and_paths_are_checked_before_anything_is_sent() {
 }
 
 #[tokio::test]
-async fn concurrent_calls_are_batched_and_sent_alone_to_a_namenode_without_batches() {
+async fn concurrent_calls_are_batched() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
-    let count = |name| cluster.namenode.call_names().iter().filter(|it| **it == name).count();
-    for round in 1..=2 {
-        let calls = (0..16).map(|number| client.mkdir(format!("/{round}-{number}"), false));
-        assert_eq!(futures::future::try_join_all(calls).await.unwrap(), [true; 16]);
-        assert_eq!((count("batch"), count("mkdir")), (1, round * 16));
-    }
+    let count = |name| cluster.namenode.call_names().iter().filter(|call| **call == name).count();
+    let calls = (0..16).map(|number| client.mkdir(format!("/{number}"), false));
+    assert_eq!(futures::future::try_join_all(calls).await.unwrap(), [true; 16]);
+    assert_eq!((count("batch"), count("mkdir")), (1, 16));
 }

@@ -301,7 +301,7 @@ async fn ready(State(monitor): State<Arc<Monitor>>, uri: Uri) -> Response {
     let check = synced.or(monitor.readiness.as_ref()).unwrap_or(&monitor.pages.health);
     let mut health = check();
     if wants_synced {
-        // This field distinguishes the response from that of an older server, which ignores the parameter.
+        // This field confirms that the parameter was understood.
         health.details.insert("synced".to_owned(), health.healthy.into());
     }
     respond(health, "not ready")

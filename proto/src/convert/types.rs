@@ -257,8 +257,8 @@ impl From<wire::DirectoryPolicy> for DirectoryPolicy {
     }
 }
 
-/// Returns the placeholder for a digest that the caller may not see. Older clients require 32 bytes, and must not take
-/// two files for equal.
+/// Returns the placeholder for a digest that the caller may not see. It has the length of a digest, and differs between
+/// files.
 fn withheld(inode_id: u64) -> FileDigest {
     let mut digest = FileDigest([0; 32]);
     digest.0[24..].copy_from_slice(&inode_id.to_be_bytes());

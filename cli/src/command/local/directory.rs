@@ -26,7 +26,7 @@ pub(crate) struct LocalDirectory {
 pub(crate) struct Addresses {
     /// `HOST:PORT` of the first namenode; `None` for a new cluster.
     pub(crate) namenode: Option<String>,
-    /// `HOST:PORT` of the second and later namenodes. Omitted if empty, so that older releases can read the file.
+    /// `HOST:PORT` of the second and later namenodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) other_namenodes: Vec<String>,
     /// `HOST:PORT` of the web UI.

@@ -32,8 +32,7 @@ fn hidden_name(ino: u64) -> String {
 impl FileSystem {
     /// Finds an entry, and counts a lookup.
     pub async fn lookup(&self, parent: u64, name: &str) -> Outcome<Attr> {
-        // The kernel never looks up a working directory again, and another directory may have taken its path. An
-        // older namenode would ignore the pin that detects this.
+        // The kernel never looks up a working directory again, and another directory may have taken its path.
         let in_place_until = self.table.lock().get(parent)?.in_place_until;
         if parent != ROOT && self.now().uptime >= in_place_until {
             self.revalidate(parent).await?;

@@ -15,11 +15,6 @@ use crate::xml::Document;
 const GROUPS: &str = "http://acs.amazonaws.com/groups/global/";
 const RIGHTS: [(u32, &str); 2] = [(4, "READ"), (2, "WRITE")];
 
-/// Returns the mode that stands for a canned ACL if the namenodes are too old to decide that.
-pub(super) fn file_mode(canned: CannedAcl) -> Option<Permissions> {
-    directory_mode(canned).and_then(|mode| Permissions::new(mode.bits() & 0o666))
-}
-
 /// Returns the permissions of a new directory. What a default ACL grants to users and groups still applies.
 pub(super) fn directory_mode(canned: CannedAcl) -> Option<Permissions> {
     let (mode, umask) = match canned {
@@ -45,24 +40,12 @@ impl Call<'_> {
         }
     }
 
-    /// Whether the bucket belongs to another user, and the namenodes are too old to give that user an ACL entry.
-    async fn would_lock_out_owner(&self) -> Result<bool, S3Error> {
-        Ok(!self.name.key.is_empty()
-            && self.client().bucket_settings(&self.name.bucket).await?.is_public.is_none()
-            && self.bucket_owner(&self.name).await? != self.user.name)
-    }
-
     /// Reads the header `x-amz-acl`. Refuses an ACL that would not have its effect.
     pub(super) async fn canned_acl(&self) -> Result<CannedAcl, S3Error> {
         let is_secured = self.user.is_authenticated;
         let canned = match self.header("x-amz-acl")?.unwrap_or_default() {
             "" => return Ok(CannedAcl::Unspecified),
             "private" => return Ok(CannedAcl::Private),
-            "bucket-owner-read" | "bucket-owner-full-control"
-                if self.would_lock_out_owner().await? =>
-            {
-                return Err(not_implemented("this ACL until all namenodes are upgraded"));
-            }
             "bucket-owner-read" => return Ok(CannedAcl::BucketOwnerRead),
             "bucket-owner-full-control" => return Ok(CannedAcl::BucketOwnerFullControl),
             "public-read-write" if is_secured => {

@@ -70,7 +70,6 @@ impl Call<'_> {
         let create = CreateUpload {
             attributes: Some(self.attributes()?),
             checksum: checksum.clone(),
-            permissions: object.permissions.map(Permissions::bits),
             canned: object.canned.into(),
             ..CreateUpload::default()
         };
@@ -187,7 +186,7 @@ impl Call<'_> {
 
     /// Returns the first entries after the markers, and one more than the page holds if there is one.
     ///
-    /// The namenode may send further uploads, in any order, if they began before feature level 12.
+    /// The namenode may send further uploads, in any order, if they are not in its index of uploads.
     async fn first_uploads(
         &self,
         listing: &Listing<'_>,

@@ -13,7 +13,7 @@ use doldam_proto::wire::{
     ContentTag, CopySource, CreatePart, ObjectAttributes, ObjectEnd, PutMarker,
 };
 
-use super::acl::{directory_mode, file_mode};
+use super::acl::directory_mode;
 use super::{Call, Reply, empty, set};
 use crate::auth::Presigned;
 use crate::checksum::{self, Algorithm, Requested};
@@ -168,7 +168,7 @@ impl Call<'_> {
         Ok(NewObject {
             name: self.name.clone(),
             conditions,
-            permissions: file_mode(canned),
+            permissions: None,
             canned,
             source: None,
         })

@@ -29,6 +29,25 @@ impl Shared {
     }
 }
 
+fn unbatched<Q: prost::Message + Default>(request: &[u8]) -> Request<Q> {
+    Request::new(Q::decode(request).unwrap())
+}
+
+fn batched(answer: Answered<impl prost::Message>) -> wire::BatchedResult {
+    match answer {
+        Ok(response) => wire::BatchedResult {
+            response: response.into_inner().encode_to_vec().into(),
+            ..Default::default()
+        },
+        Err(status) => wire::BatchedResult {
+            code: status.code().into(),
+            message: status.message().to_owned(),
+            details: status.details().to_vec().into(),
+            ..Default::default()
+        },
+    }
+}
+
 fn status_of(tables: &Tables, path: &str) -> Option<FileStatus> {
     if let Some(file) = tables.files.get(path) {
         return Some(file.status.clone());
@@ -185,10 +204,19 @@ impl ClientService for Shared {
         .await
     }
 
-    /// Responds like a released namenode, so that the tests cover the return to single calls.
-    async fn batch(&self, _: Request<wire::BatchRequest>) -> Answered<wire::BatchResponse> {
+    async fn batch(&self, request: Request<wire::BatchRequest>) -> Answered<wire::BatchResponse> {
         self.answer(Call::Other("batch", None), || Ok(())).await?;
-        Err(Status::unimplemented(""))
+        let results = request.into_inner().calls.into_iter().map(async |call| {
+            let request = &call.request[..];
+            match call.method() {
+                wire::BatchedMethod::Locate => batched(self.locate(unbatched(request)).await),
+                wire::BatchedMethod::Create => batched(self.create(unbatched(request)).await),
+                wire::BatchedMethod::Complete => batched(self.complete(unbatched(request)).await),
+                wire::BatchedMethod::Mkdir => batched(self.mkdir(unbatched(request)).await),
+                wire::BatchedMethod::Unspecified => panic!("a batched call without a method"),
+            }
+        });
+        Ok(Response::new(wire::BatchResponse { results: futures::future::join_all(results).await }))
     }
 
     async fn stat_batch(
