@@ -200,8 +200,7 @@ impl Client {
     ) -> Result<ListPage, ClientError> {
         let (path, metadata) = (parse(path.as_ref())?, &self.inner.metadata);
         let trace = metadata.new_trace();
-        let page = metadata.list(&path, start_after.to_owned(), entries_max, &trace).await?;
-        Ok(ListPage { entries: page.entries, more: page.more })
+        metadata.list(&path, start_after.to_owned(), entries_max, &trace).await
     }
 
     /// Creates a directory, and returns whether it was newly created. With `parents`, missing parent directories are

@@ -116,9 +116,7 @@ pub use doldam_proto::acl::{Acl, AclChange, AclEntry, AclKind, AclScope, BadAcl}
 pub use doldam_proto::digest::FileDigest;
 pub use doldam_proto::erasure::Scheme;
 pub use doldam_proto::error::ErrorKind;
-pub use doldam_proto::file::{
-    DirectoryPolicy, DirectoryTotals, Durability, Entry, FileKind, FileStatus,
-};
+pub use doldam_proto::file::{DirectoryPolicy, DirectoryTotals, Durability, FileKind, FileStatus};
 pub use doldam_proto::id::{BlockId, ClusterId, Generation, InodeId, NodeId};
 pub use doldam_proto::node::{NodeAddress, NodeState};
 pub use doldam_proto::path::{FsPath, PathError};
@@ -130,7 +128,7 @@ pub use erasure::{ErasureOptions, ErasurePolicy, ErasureUsage};
 pub use error::{ClientError, NamenodeFailure, NodeFailure};
 pub use forwarded::{HadoopCallKind, HadoopResponse};
 pub use namespace::attributes::{AppliedAttributes, Preserve, SourceAttributes};
-pub use namespace::entry::{EntryChange, EntryPage, FullEntry, PinnedPath};
+pub use namespace::entry::{EntryChange, FullEntry, PinnedPath};
 pub use namespace::listing::{ListPage, ListStream};
 pub use namespace::managed::ManagedDirectory;
 pub use namespace::policy::PolicyChange;

@@ -56,7 +56,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Response, Status};
 
 pub(crate) use attribute_calls::Attributes;
-pub(crate) use calls::{Created, FirstBlock, Located, Page, bad_answer};
+pub(crate) use calls::{Created, FirstBlock, Located, bad_answer};
 use endpoints::{Endpoint, Endpoints};
 pub(crate) use lease::Lease;
 use lease::Leases;

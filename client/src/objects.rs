@@ -8,7 +8,6 @@ mod assemble;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::object::ObjectPath;
 use doldam_proto::permissions::Permissions;

@@ -94,24 +94,8 @@ pub struct FileStatus {
     /// For a directory, a version number with which [`is_same_below`](Self::is_same_below) detects whether any name or
     /// data under it changed between snapshots. `None` for a file, or if it is unknown.
     pub changed_below: Option<u64>,
-}
-
-/// The status of a file, directory or symbolic link, with the link's target.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Entry {
-    /// The status of the entry itself, never that of a link's target.
-    pub status: FileStatus,
-    /// The target, if the entry is a symbolic link.
+    /// The target, if this is a [symbolic link](Self::is_link).
     pub link_target: Option<String>,
-}
-
-impl Entry {
-    /// Returns the entry with `status`, which is a symbolic link exactly if it has a `link_target`.
-    pub fn new(mut status: FileStatus, link_target: Option<String>) -> Self {
-        status.permissions = status.permissions.with_link(link_target.is_some());
-        Self { status, link_target }
-    }
 }
 
 /// A directory's content summary: recursive totals that exclude the directory itself.
@@ -164,7 +148,7 @@ impl FileStatus {
     /// Returns whether this is a symbolic link. A link has the kind of a file, the length of its target's text, and the
     /// digest [`FileDigest::of_link`]. It cannot be read or appended to.
     pub fn is_link(&self) -> bool {
-        self.permissions.is_link()
+        self.link_target.is_some()
     }
 
     /// Returns whether this directory's subtree is known to be unchanged in `other`, with the same names, lengths and

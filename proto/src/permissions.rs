@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 /// The permission bits of a file or directory: read, write and execute for the owner, the group and others. In a
 /// *sticky* directory, only the owner of an entry or of the directory may delete or rename that entry.
 ///
-/// The permissions in a status also tell whether the entry [has an ACL](Self::has_acl) or
-/// [is a link](Self::is_link), and those for a new entry can remember a [umask](Self::with_umask).
-/// Use [`mode`](Self::mode) to compare only the bits.
+/// The permissions in a status also tell whether the entry [has an ACL](Self::has_acl), and those for a new entry can
+/// remember a [umask](Self::with_umask). Use [`mode`](Self::mode) to compare only the bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct Permissions(u32);
@@ -18,7 +17,6 @@ pub struct Permissions(u32);
 const STICKY: u32 = 0o1000;
 const MODE: u32 = 0o1777;
 const HAS_ACL: u32 = 1 << 12;
-const IS_LINK: u32 = 1 << 13;
 /// The position of the nine bits that a umask removed.
 const MASKED_SHIFT: u32 = 16;
 
@@ -34,7 +32,7 @@ impl Permissions {
     /// The most that a default ACL grants in a new bucket.
     pub const BUCKET: Self = Self(0o775);
     /// The permissions of every symbolic link.
-    pub const LINK: Self = Self(0o777 | IS_LINK);
+    pub const LINK: Self = Self(0o777);
     /// The permissions of a directory that only its owner can access.
     pub const PRIVATE: Self = Self(0o700);
     /// The permissions of a new cluster's root directory: any user may create entries, and delete only their own.
@@ -65,17 +63,6 @@ impl Permissions {
     #[must_use]
     pub const fn with_acl(self, has_acl: bool) -> Self {
         Self(if has_acl { self.0 | HAS_ACL } else { self.0 & !HAS_ACL })
-    }
-
-    /// Returns whether these are the permissions of a symbolic link.
-    pub const fn is_link(self) -> bool {
-        self.0 & IS_LINK != 0
-    }
-
-    /// Sets or clears the flag that [`is_link`](Self::is_link) returns.
-    #[must_use]
-    pub const fn with_link(self, is_link: bool) -> Self {
-        Self(if is_link { self.0 | IS_LINK } else { self.0 & !IS_LINK })
     }
 
     /// Removes the bits of `umask`. For a new entry in a directory with a default ACL, the removed bits still count.

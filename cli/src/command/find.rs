@@ -268,13 +268,7 @@ pub(crate) async fn run(session: &mut Session, args: FindArgs) -> CommandResult 
                     || outcomes.take(session, is_empty(&client, &path, &status).await)?
                         == Some(true))
             {
-                if session.output.is_json() {
-                    let record = EntryRecord::new(&path, &status).with_link_target(&client).await;
-                    match record {
-                        Ok(record) => session.output.record(&record)?,
-                        Err(error) => outcomes.fail(session, &error),
-                    }
-                } else if args.print0 {
+                if args.print0 && !session.output.is_json() {
                     session.output.bytes(format!("{path}\0").as_bytes())?;
                 } else {
                     session.output.record(&EntryRecord::new(&path, &status))?;
@@ -366,6 +360,7 @@ mod tests {
             below: None,
             policy: DirectoryPolicy::default(),
             changed_below: None,
+            link_target: None,
         }
     }
 

@@ -210,12 +210,8 @@ async fn print(
     outcomes: &mut Outcomes,
     entries: impl Stream<Item = Result<EntryRecord, CommandError>>,
 ) -> Result<bool, CommandError> {
-    let shows_targets = args.long || args.live || session.output.is_json();
     let entries = entries.map(async |record| {
         let mut record = record?;
-        if shows_targets {
-            record = record.with_link_target(client).await?;
-        }
         if args.live && !record.is_dir() && !record.is_link {
             record.live_replicas = Some(live_replicas(client, &record).await?);
         }

@@ -108,7 +108,7 @@ async fn look_at(
     let usage = if has_data { erasure_usage(client, "stat", entry).await? } else { None };
     let usage = usage.filter(|usage| usage.coded_bytes > 0);
     let (coded_bytes, saved_bytes) = usage.map(|it| (it.coded_bytes, it.saved_bytes)).unzip();
-    let entry = EntryRecord::from(entry).with_link_target(client).await?;
+    let entry = EntryRecord::from(entry);
     Ok(StatRecord { entry, coded_bytes, saved_bytes, blocks })
 }
 

@@ -120,5 +120,5 @@ async fn renew(
     }
     let status = client.stat(path).await.map_err(error())?;
     let style = EntryStyle { long: true, ..EntryStyle::default() };
-    EntryRecord::new(path, &status).styled(style).with_link_target(client).await
+    Ok(EntryRecord::new(path, &status).styled(style))
 }

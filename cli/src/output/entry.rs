@@ -87,7 +87,7 @@ impl EntryRecord {
             path: path.to_string(),
             kind: status.kind,
             is_link: status.is_link(),
-            link_target: None,
+            link_target: status.link_target.clone(),
             bytes: status.length,
             replication: status.replication,
             block_bytes: status.block_bytes,
@@ -105,16 +105,6 @@ impl EntryRecord {
             live_replicas: None,
             style: EntryStyle::default(),
         }
-    }
-
-    /// Adds the target, if the entry is a symbolic link.
-    pub(crate) async fn with_link_target(mut self, client: &Client) -> Result<Self, CommandError> {
-        if self.is_link {
-            let target = Box::pin(client.read_link(&self.path)).await;
-            self.link_target =
-                Some(target.map_err(CommandError::cluster("read the link", &self.path))?);
-        }
-        Ok(self)
     }
 
     /// Sets the style in which the record is printed.
@@ -229,6 +219,7 @@ pub(crate) mod testing {
             below: None,
             policy: DirectoryPolicy::default(),
             changed_below: None,
+            link_target: None,
         }
     }
 }

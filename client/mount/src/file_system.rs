@@ -133,7 +133,7 @@ impl FileSystem {
     pub async fn new(client: Client, settings: Settings) -> Result<Arc<Self>, ClientError> {
         let root = FsPath::parse(&settings.root)
             .map_err(|source| ClientError::InvalidPath { path: settings.root.clone(), source })?;
-        let status = client.entry(&root).await?.status;
+        let status = client.stat(&root).await?;
         if !status.is_dir() {
             return Err(FsError::NotADirectory { path: settings.root }.into());
         }
@@ -249,7 +249,7 @@ impl FileSystem {
         if self.is_stopping.load(Ordering::SeqCst) { Err(Errno::ROFS) } else { Ok(()) }
     }
 
-    fn stored(&self, status: &FileStatus, link_target: Option<String>) -> Stored {
+    fn stored(&self, status: &FileStatus) -> Stored {
         let file = if status.is_link() { Kind::Symlink } else { Kind::File };
         Stored {
             id: status.inode,
@@ -265,7 +265,7 @@ impl FileSystem {
             },
             modified_ms: status.modified_ms,
             created_ms: status.created_ms,
-            link_target,
+            link_target: status.link_target.clone(),
             has_no_user_xattrs: false,
         }
     }

@@ -110,7 +110,7 @@ impl Client {
     fn create_dir(&self, py: Python<'_>, path: &str, mode: u32) -> PyResult<Info> {
         let client = self.0.get()?;
         let permissions = permissions(mode)?.with_umask(client.config().umask);
-        Ok(Info::new(path.to_owned(), wait(py, client.create_dir(path, permissions))?.status))
+        Ok(Info::new(path.to_owned(), wait(py, client.create_dir(path, permissions))?))
     }
 
     /// Returns the mode for a copy of `path` that does not get its ACL, and the group of `path`.

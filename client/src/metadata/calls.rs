@@ -16,6 +16,7 @@ use doldam_runtime::telemetry::TraceId;
 use super::{Metadata, Timeouts};
 use crate::engine::write_pipeline::Allocation;
 use crate::error::ClientError;
+use crate::namespace::listing::ListPage;
 use crate::namespace::policy::PolicyChange;
 use crate::write::create::NewFile;
 
@@ -49,14 +50,6 @@ pub(crate) struct Created {
     pub(crate) is_spare: bool,
     /// The file's status, if the call has also completed it.
     pub(crate) completed: Option<Box<FileStatus>>,
-}
-
-/// One page of a directory listing.
-#[derive(Debug)]
-pub(crate) struct Page {
-    pub(crate) entries: Vec<FileStatus>,
-    pub(crate) more: bool,
-    pub(crate) directory: InodeId,
 }
 
 /// A file's status and the locations of some of its blocks.
@@ -354,7 +347,8 @@ impl Metadata {
         paths: &[FsPath],
     ) -> Result<Vec<Option<FileStatus>>, ClientError> {
         let mut found = Vec::with_capacity(paths.len());
-        for batch in paths.chunks(STAT_BATCH_MAX) {
+        // A full batch of the longest paths and link targets would not fit a response.
+        for batch in paths.chunks(STAT_BATCH_MAX / 2) {
             let paths = batch.iter().map(ToString::to_string).collect();
             let request = wire::StatBatchRequest { paths, summary_optional: true };
             let trace = self.new_trace();
@@ -375,7 +369,7 @@ impl Metadata {
         start_after: String,
         max_entries: u32,
         trace: &TraceId,
-    ) -> Result<Page, ClientError> {
+    ) -> Result<ListPage, ClientError> {
         let request = wire::ListRequest {
             with_attributes: false,
             path: path.to_string(),
@@ -389,7 +383,12 @@ impl Metadata {
         if answer.more && entries.is_empty() {
             return Err(bad_answer("an empty page that is not the last"));
         }
-        Ok(Page { entries, more: answer.more, directory: InodeId(answer.inode_id) })
+        Ok(ListPage {
+            entries,
+            more: answer.more,
+            directory: InodeId(answer.inode_id),
+            has_no_user_xattrs: answer.has_no_user_xattrs,
+        })
     }
 
     pub(crate) async fn mkdir(&self, path: &FsPath, parents: bool) -> Result<bool, ClientError> {

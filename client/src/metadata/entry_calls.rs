@@ -1,27 +1,22 @@
-//! The namenode calls that return an [`Entry`].
+//! The namenode calls for pinned paths, symbolic links and full entries.
 
 use doldam_proto::acl::AclEntry;
-use doldam_proto::file::Entry;
-use doldam_proto::id::InodeId;
+use doldam_proto::file::FileStatus;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire;
 use doldam_proto::wire::entry_command::Change;
 
-use super::calls::{call, change};
+use super::calls::{call, change, status};
 use super::{Metadata, bad_answer};
 use crate::error::ClientError;
-use crate::namespace::entry::{EntryPage, FullEntry};
-
-fn entry_of(status: Option<wire::FileStatus>) -> Result<Entry, ClientError> {
-    Ok(status.ok_or_else(|| bad_answer("a response without a status"))?.try_into()?)
-}
+use crate::namespace::entry::FullEntry;
 
 impl Metadata {
-    pub(crate) async fn entry(
+    pub(crate) async fn stat_pinned(
         &self,
         path: &FsPath,
         expected: Option<wire::ExpectedInodes>,
-    ) -> Result<Entry, ClientError> {
+    ) -> Result<FileStatus, ClientError> {
         let request = wire::StatRequest {
             expected,
             path: path.to_string(),
@@ -29,35 +24,7 @@ impl Metadata {
             ..Default::default()
         };
         let trace = self.new_trace();
-        entry_of(call!(self.STAT("stat", self.timeouts(), &trace, request)).await?.status)
-    }
-
-    pub(crate) async fn entry_page(
-        &self,
-        path: &FsPath,
-        start_after: String,
-        max_entries: u32,
-    ) -> Result<EntryPage, ClientError> {
-        let request = wire::ListRequest {
-            path: path.to_string(),
-            start_after,
-            max_entries,
-            summary_optional: true,
-            with_attributes: false,
-        };
-        let trace = self.new_trace();
-        let answer = call!(self.LIST("list", self.timeouts(), &trace, request)).await?;
-        if answer.more && answer.entries.is_empty() {
-            return Err(bad_answer("an empty page that is not the last"));
-        }
-        let entries: Vec<Entry> =
-            answer.entries.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
-        Ok(EntryPage {
-            entries,
-            more: answer.more,
-            directory: InodeId(answer.inode_id),
-            has_no_user_xattrs: answer.has_no_user_xattrs,
-        })
+        status(call!(self.STAT("stat", self.timeouts(), &trace, request)).await?.status)
     }
 
     pub(crate) async fn full_entries(
@@ -85,7 +52,7 @@ impl Metadata {
             let acl: Result<Vec<AclEntry>, _> =
                 attributes.acl.iter().map(TryInto::try_into).collect();
             entries.push(FullEntry {
-                entry: status.try_into()?,
+                status: status.try_into()?,
                 acl: acl.map_err(|bad| bad_answer(bad.to_string()))?,
                 xattrs: attributes.xattrs.into_iter().map(|it| (it.name, it.value)).collect(),
             });
@@ -98,8 +65,8 @@ impl Metadata {
         &self,
         path: &FsPath,
         change: Change,
-    ) -> Result<Entry, ClientError> {
-        entry_of(self.send_entry_change(path, change).await?.status)
+    ) -> Result<FileStatus, ClientError> {
+        status(self.send_entry_change(path, change).await?.status)
     }
 
     pub(crate) async fn send_entry_change(

@@ -15,7 +15,7 @@ use doldam_runtime::planted::{Safeguard, is_off};
 use doldam_runtime::tasks::spawn_detached;
 use futures::future::{join, join_all};
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::retry::Attempt;
 use super::{Endpoint, Metadata, method, timed_out, within_deadline};

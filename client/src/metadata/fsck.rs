@@ -79,7 +79,7 @@ impl Walk {
             self.messages = self.metadata.start_fsck(self.request.clone()).await?;
             match self.messages.try_next().await {
                 Ok(Some(first)) if first.position == self.request.resume_after => return Ok(()),
-                Ok(_) => return Err(bad_answer("a check that resumes at another position")),
+                Ok(_) => return Err(super::bad_answer("a check that resumes at another position")),
                 Err(next) => error = next,
             }
         }

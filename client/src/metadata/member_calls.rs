@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use super::retry::{Retry, cause_of};
-use super::{Endpoint, Metadata, method, within_deadline};
+use super::{Endpoint, Metadata, method};
 use crate::engine::namenodes::{leader_of, member_at};
 use crate::error::{ClientError, NamenodeFailure};
 

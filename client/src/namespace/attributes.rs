@@ -130,7 +130,7 @@ impl Client {
             ..EntryChange::default()
         };
         if change != EntryChange::default() {
-            status = self.change_entry(path, change).await?.status;
+            status = self.change_entry(path, change).await?;
         }
         Ok(AppliedAttributes { status, refusal })
     }
@@ -149,7 +149,7 @@ impl Client {
         let mut refusal = None;
         while change != EntryChange::default() {
             match self.change_entry(path, change.clone()).await {
-                Ok(entry) => return Ok(AppliedAttributes { status: entry.status, refusal }),
+                Ok(status) => return Ok(AppliedAttributes { status, refusal }),
                 Err(error) if error.kind() == ErrorKind::Denied => {
                     refusal = refusal.or(Some(error));
                 }
@@ -224,7 +224,7 @@ impl Client {
         if !xattrs.is_empty() && copy.permissions.bits() & 0o200 == 0 {
             let permissions = Permissions::new(copy.permissions.bits() | 0o200);
             let change = EntryChange { permissions, ..EntryChange::default() };
-            copy.permissions = self.change_entry(to, change).await?.status.permissions;
+            copy.permissions = self.change_entry(to, change).await?.permissions;
         }
         for (name, value) in xattrs {
             self.set_xattr(to, &name, value, XattrMode::Any).await?;

@@ -9,27 +9,13 @@ use doldam_proto::wire::{
 };
 
 use crate::client::parse;
-use crate::{AclEntry, Client, ClientError, Entry, FsError, InodeId, Permissions};
-
-/// One page of a directory listing, with the targets of its symbolic links.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EntryPage {
-    /// The entries, in byte order of their names. The `path` of each status contains only the name.
-    pub entries: Vec<Entry>,
-    /// Whether more entries follow this page.
-    pub more: bool,
-    /// The inode of the directory. It differs between two pages if the directory was replaced.
-    pub directory: InodeId,
-    /// Whether it is known that none of the entries has a `user.*` extended attribute.
-    pub has_no_user_xattrs: bool,
-}
+use crate::{AclEntry, Client, ClientError, FileStatus, FsError, InodeId, Permissions};
 
 /// For `doldam mirror`: an entry with all its attributes.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct FullEntry {
-    pub entry: Entry,
+    pub status: FileStatus,
     /// The ACL entries that the permission bits do not hold.
     pub acl: Vec<AclEntry>,
     pub xattrs: BTreeMap<String, Bytes>,
@@ -79,37 +65,15 @@ impl PinnedPath {
 }
 
 impl Client {
-    /// Like [`stat`](Self::stat), and also returns the target of a symbolic link. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`stat`](Self::stat).
-    pub async fn entry(&self, path: impl AsRef<str>) -> Result<Entry, ClientError> {
-        self.metadata().entry(&parse(path.as_ref())?, None).await
-    }
-
-    /// Like [`entry`](Self::entry). Cancel-safe.
+    /// Like [`stat`](Self::stat), with conditions. Cancel-safe.
     ///
     /// # Errors
     /// Fails if a condition is not met, and in the same cases as [`stat`](Self::stat).
-    pub async fn pinned_entry(&self, pinned: &PinnedPath) -> Result<Entry, ClientError> {
-        self.metadata().entry(&parse(&pinned.path)?, pinned.expected()).await
+    pub async fn stat_pinned(&self, pinned: &PinnedPath) -> Result<FileStatus, ClientError> {
+        self.metadata().stat_pinned(&parse(&pinned.path)?, pinned.expected()).await
     }
 
-    /// Like [`list_page`](Self::list_page), and also returns the targets of symbolic links. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails if the path does not exist or is not a directory.
-    pub async fn entry_page(
-        &self,
-        path: impl AsRef<str>,
-        start_after: &str,
-        entries_max: u32,
-    ) -> Result<EntryPage, ClientError> {
-        let path = parse(path.as_ref())?;
-        self.metadata().entry_page(&path, start_after.to_owned(), entries_max).await
-    }
-
-    /// For `doldam mirror`: like [`entry_page`](Self::entry_page), but only for superusers. Also returns whether more
+    /// For `doldam mirror`: like [`list_page`](Self::list_page), but only for superusers. Also returns whether more
     /// entries follow.
     #[doc(hidden)]
     pub async fn full_entries(
@@ -126,8 +90,8 @@ impl Client {
     /// # Errors
     /// Fails if the path does not exist, and with [`FsError::InvalidArgument`] if it is not a link.
     pub async fn read_link(&self, path: impl AsRef<str>) -> Result<String, ClientError> {
-        let Entry { status, link_target, .. } = self.entry(path).await?;
-        link_target.ok_or_else(|| {
+        let status = self.stat(path).await?;
+        status.link_target.ok_or_else(|| {
             let why = "is not a symbolic link".to_owned();
             FsError::InvalidArgument { field: status.path, why }.into()
         })
@@ -144,7 +108,7 @@ impl Client {
         &self,
         target: impl AsRef<str>,
         path: impl AsRef<str>,
-    ) -> Result<Entry, ClientError> {
+    ) -> Result<FileStatus, ClientError> {
         let link = NewLink { target: target.as_ref().to_owned(), replace: false };
         self.metadata().change_entry(&parse(path.as_ref())?, Change::Link(link)).await
     }
@@ -157,7 +121,7 @@ impl Client {
         &self,
         target: impl AsRef<str>,
         path: impl AsRef<str>,
-    ) -> Result<Entry, ClientError> {
+    ) -> Result<FileStatus, ClientError> {
         let link = NewLink { target: target.as_ref().to_owned(), replace: true };
         self.metadata().change_entry(&parse(path.as_ref())?, Change::Link(link)).await
     }
@@ -171,7 +135,7 @@ impl Client {
         &self,
         path: impl AsRef<str>,
         permissions: Permissions,
-    ) -> Result<Entry, ClientError> {
+    ) -> Result<FileStatus, ClientError> {
         let new = NewDirectory {
             permissions: permissions.bits(),
             masked_bits: permissions.masked_bits(),
@@ -232,7 +196,7 @@ impl Client {
         &self,
         path: impl AsRef<str>,
         change: EntryChange,
-    ) -> Result<Entry, ClientError> {
+    ) -> Result<FileStatus, ClientError> {
         let update = EntryUpdate {
             permissions: change.permissions.map(Permissions::bits),
             owner: change.owner.unwrap_or_default(),

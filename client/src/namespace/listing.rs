@@ -16,7 +16,7 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::ClientError;
-use crate::metadata::{Metadata, Page};
+use crate::metadata::Metadata;
 
 /// One page of a directory listing, in byte order of the names. Each entry's `path` contains only its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +25,10 @@ pub struct ListPage {
     pub entries: Vec<FileStatus>,
     /// Whether more entries follow this page.
     pub more: bool,
+    /// The inode of the directory. It differs between two pages if the directory was replaced.
+    pub directory: InodeId,
+    /// Whether it is known that none of the entries has a `user.*` extended attribute.
+    pub has_no_user_xattrs: bool,
 }
 
 /// A stream of the entries of a directory, in byte order of their names. Each entry's `path` contains only its name.
@@ -56,7 +60,7 @@ struct Lister {
 }
 
 impl Lister {
-    async fn fetch(&self, start_after: String) -> Result<Page, ClientError> {
+    async fn fetch(&self, start_after: String) -> Result<ListPage, ClientError> {
         self.metadata.list(&self.path, start_after, 0, &self.trace).await
     }
 }
@@ -65,7 +69,7 @@ impl Lister {
 enum Next {
     First(Arc<Lister>),
     /// The page is being prefetched. It must come from the directory with this inode.
-    Fetching(Arc<Lister>, InodeId, AbortOnDropHandle<Result<Page, ClientError>>),
+    Fetching(Arc<Lister>, InodeId, AbortOnDropHandle<Result<ListPage, ClientError>>),
     None,
 }
 

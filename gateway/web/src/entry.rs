@@ -51,12 +51,6 @@ pub(crate) struct Entry {
     total_bytes: Option<u64>,
 }
 
-impl From<doldam_client::Entry> for Entry {
-    fn from(entry: doldam_client::Entry) -> Self {
-        Self { link_target: entry.link_target, ..Self::from(entry.status) }
-    }
-}
-
 impl From<FileStatus> for Entry {
     fn from(status: FileStatus) -> Self {
         let is_link = status.is_link();
@@ -64,7 +58,7 @@ impl From<FileStatus> for Entry {
             path: status.path,
             kind: status.kind,
             is_link,
-            link_target: None,
+            link_target: status.link_target,
             bytes: status.length,
             replication: status.replication,
             block_bytes: status.block_bytes,

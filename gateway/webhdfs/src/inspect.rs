@@ -16,7 +16,7 @@ pub(crate) async fn status(call: &Call<'_>) -> Result<Value, Error> {
 
 pub(crate) async fn link_target(call: &Call<'_>) -> Result<Value, Error> {
     call.status().await?;
-    match call.client.entry(&call.path).await?.link_target {
+    match call.client.stat(&call.path).await?.link_target {
         Some(target) => Ok(json!({"Path": target})),
         None => Err(Error::new(class::IO, format!("Path {} is not a symbolic link", call.path))),
     }

@@ -146,6 +146,7 @@ fn status() -> FileStatus {
         below: None,
         policy: DirectoryPolicy::default(),
         changed_below: None,
+        link_target: None,
     }
 }
 

@@ -21,8 +21,8 @@ async fn both_protocols_list_a_link_and_refuse_its_contents() {
     client.create_dir("/d", Permissions::OLD_DIRECTORY).await.unwrap();
     client.write("/d/f", "text").await.unwrap();
     let link = client.symlink("f", "/d/l").await.unwrap();
-    assert_eq!(client.entry("/d/l").await.unwrap(), link);
-    let page = client.entry_page("/d", "", 0).await.unwrap();
+    assert_eq!(client.stat("/d/l").await.unwrap(), link);
+    let page = client.list_page("/d", "", 0).await.unwrap();
     let targets: Vec<_> = page.entries.iter().map(|entry| entry.link_target.as_deref()).collect();
     assert_eq!(targets, [None, Some("f")]);
     // The longest target, with the longest escapes, must fit in an error.
@@ -77,7 +77,7 @@ async fn verify(cluster: &Cluster) {
         assert_eq!(client.read_link(path).await.unwrap(), target);
         assert!(client.read(path).await.unwrap_err().is_link(), "{path}");
     }
-    assert_eq!(client.entry_page("/d", "", 0).await.unwrap().entries.len(), 2);
+    assert_eq!(client.list_page("/d", "", 0).await.unwrap().entries.len(), 2);
     assert_eq!(client.stat("/d/kept").await.unwrap().modified_ms, 7);
     assert_eq!(client.stat("/small").await.unwrap().permissions, Permissions::ROOT);
     assert_eq!(client.read("/small/empty").await.unwrap(), "");

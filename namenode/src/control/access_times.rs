@@ -79,6 +79,7 @@ mod tests {
             below: None,
             policy: DirectoryPolicy::default(),
             changed_below: None,
+            link_target: None,
         }
     }
 

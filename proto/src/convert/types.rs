@@ -3,7 +3,7 @@
 use super::BadMessage;
 use crate::block::{AllocatedBlock, BlockBytes, BlockCommit, LocatedBlock};
 use crate::digest::{ChainingValue, FileDigest};
-use crate::file::{DirectoryPolicy, DirectoryTotals, Durability, Entry, FileKind, FileStatus};
+use crate::file::{DirectoryPolicy, DirectoryTotals, Durability, FileKind, FileStatus};
 use crate::id::{BlockId, Generation, InodeId, NodeId};
 use crate::limits::{BLOCK_BYTES_MAX, LINK_TARGET_BYTES_MAX, REPLICATION_MAX, TEXT_BYTES_MAX};
 use crate::node::{NodeAddress, NodeState};
@@ -290,8 +290,8 @@ impl From<FileStatus> for wire::FileStatus {
             group: status.group,
             permissions: status.permissions.bits(),
             has_acl: status.permissions.has_acl(),
-            is_link: status.permissions.is_link(),
-            link_target: String::new(),
+            is_link: status.link_target.is_some(),
+            link_target: status.link_target.unwrap_or_default(),
             accessed_ms: status.accessed_ms,
             below: status.below.map(Into::into),
             policy: (status.policy != DirectoryPolicy::default()).then(|| status.policy.into()),
@@ -316,6 +316,10 @@ impl TryFrom<wire::FileStatus> for FileStatus {
                 format!("{} is not a valid block size", status.block_bytes),
             ));
         }
+        if status.link_target.len() > LINK_TARGET_BYTES_MAX {
+            let why = format!("has {} bytes", status.link_target.len());
+            return Err(BadMessage::new("link_target", why));
+        }
         let durability = is_file.then(|| Durability::from(status.durability()));
         let digest = match kind {
             FileKind::File => Some(FileDigest(value32("digest", &status.digest)?)),
@@ -338,32 +342,13 @@ impl TryFrom<wire::FileStatus> for FileStatus {
             group: short_text("group", status.group)?,
             permissions: Permissions::try_from(status.permissions)
                 .map_err(|why| BadMessage::new("permissions", why))?
-                .with_acl(status.has_acl)
-                .with_link(is_file && status.is_link),
+                .with_acl(status.has_acl),
             accessed_ms: status.accessed_ms,
             below: status.below.map(Into::into),
             policy: status.policy.unwrap_or_default().into(),
             changed_below: status.changed_below,
+            link_target: (is_file && status.is_link).then_some(status.link_target),
         })
-    }
-}
-
-impl From<Entry> for wire::FileStatus {
-    fn from(entry: Entry) -> Self {
-        Self { link_target: entry.link_target.unwrap_or_default(), ..Self::from(entry.status) }
-    }
-}
-
-impl TryFrom<wire::FileStatus> for Entry {
-    type Error = BadMessage;
-
-    fn try_from(mut status: wire::FileStatus) -> Result<Self, BadMessage> {
-        let target = std::mem::take(&mut status.link_target);
-        let status = FileStatus::try_from(status)?;
-        if status.is_link() && !(1..=LINK_TARGET_BYTES_MAX).contains(&target.len()) {
-            return Err(BadMessage::new("link_target", format!("has {} bytes", target.len())));
-        }
-        Ok(Self { link_target: status.is_link().then_some(target), status })
     }
 }
 

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use doldam_client::{
-    Acl, AclChange, BandwidthLimit, Client, ClientError, Entry, EntryChange, FileReader,
-    FileStatus, FileWriter, FsError, FsPath, FullEntry, Permissions, Reservation, WriteReport,
-    XattrMode,
+    Acl, AclChange, BandwidthLimit, Client, ClientError, EntryChange, FileReader, FileStatus,
+    FileWriter, FsError, FsPath, FullEntry, Permissions, Reservation, WriteReport, XattrMode,
 };
 use doldam_proto::limits::{BLOCK_BYTES_MIN, GROUP_BYTES};
 use doldam_runtime::user::system_user;
@@ -81,7 +80,7 @@ impl ClusterSite {
             self.client.mkdir(&self.root, true).await.map_err(self.failed("create", ""))?;
         }
         let page =
-            self.client.entry_page(&self.root, "", 1).await.map_err(self.failed("list", ""))?;
+            self.client.list_page(&self.root, "", 1).await.map_err(self.failed("list", ""))?;
         Ok(format!("{} {}", self.client.cluster_id(), page.directory.0))
     }
 
@@ -107,9 +106,8 @@ impl ClusterSite {
     }
 
     fn node(&self, path: &str, full: FullEntry) -> Outcome<(String, Node)> {
-        let FullEntry { entry, acl, xattrs } = full;
-        let status = entry.status;
-        let content = match (entry.link_target, status.digest) {
+        let FullEntry { mut status, acl, xattrs } = full;
+        let content = match (status.link_target.take(), status.digest) {
             (Some(text), _) => Content::Link(text),
             (None, Some(digest)) => Content::File { length: status.length, digest },
             (None, None) if status.is_dir() => Content::Directory,
@@ -134,10 +132,10 @@ impl ClusterSite {
     }
 
     async fn full_entry(&self, path: &str) -> Result<FullEntry, ClientError> {
-        let (entry, xattrs) = futures::join!(self.client.entry(path), self.client.xattrs(path));
-        let entry = entry?;
-        let acl = self.client.acl_of(path, &entry.status).await?.extension().cloned().collect();
-        Ok(FullEntry { entry, acl, xattrs: xattrs? })
+        let (status, xattrs) = futures::join!(self.client.stat(path), self.client.xattrs(path));
+        let status = status?;
+        let acl = self.client.acl_of(path, &status).await?.extension().cloned().collect();
+        Ok(FullEntry { status, acl, xattrs: xattrs? })
     }
 
     async fn edit(&self, path: &str, edit: Edit<'_>) -> Result<(), ClientError> {
@@ -308,11 +306,7 @@ impl Site for ClusterSite {
         if report.status.permissions.has_acl() {
             return self.stat(path).await;
         }
-        let full = FullEntry {
-            entry: Entry::new(report.status, None),
-            acl: Vec::new(),
-            xattrs: BTreeMap::new(),
-        };
+        let full = FullEntry { status: report.status, acl: Vec::new(), xattrs: BTreeMap::new() };
         Ok(Some(self.node(path, full)?.1))
     }
 

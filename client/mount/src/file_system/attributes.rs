@@ -80,12 +80,8 @@ impl FileSystem {
     pub(super) fn revalidate(&self, ino: u64) -> Step<'_> {
         Box::pin(async move {
             let located = self.locate(ino, None).await?;
-            let entry = self.client.entry(&located.path).await.map_err(failed)?;
-            self.table.lock().refresh(
-                ino,
-                self.stored(&entry.status, entry.link_target),
-                located.at,
-            )
+            let entry = self.client.stat(&located.path).await.map_err(failed)?;
+            self.table.lock().refresh(ino, self.stored(&entry), located.at)
         })
     }
 
@@ -144,14 +140,14 @@ impl FileSystem {
             let mut table = self.table.lock();
             let now = self.now();
             table.touch(ino, now);
-            table.refresh(ino, self.stored(&entry.status, entry.link_target), now)
+            table.refresh(ino, self.stored(&entry), now)
         })
     }
 
     /// Lets the owner read and write an open file, and returns the added bits. A handle keeps its rights whatever
     /// the mode becomes, but the namenode checks the mode whenever a reader or writer is reopened.
     pub(super) async fn unlock_mode(&self, ino: u64, path: &FsPath) -> Outcome<u32> {
-        let mode = self.client.entry(path).await.map_err(failed)?.status.permissions.bits();
+        let mode = self.client.stat(path).await.map_err(failed)?.permissions.bits();
         if mode & 0o600 == 0o600 {
             return Err(Errno::ACCESS);
         }
@@ -160,8 +156,8 @@ impl FileSystem {
 
     /// Removes the `added` bits from the current mode, which another client may have changed meanwhile.
     pub(super) async fn restore_mode(&self, ino: u64, path: &FsPath, added: u32) -> Outcome {
-        let restored = match self.client.entry(path).await.map_err(failed) {
-            Ok(entry) => self.set_mode(ino, path, entry.status.permissions.bits() & !added).await,
+        let restored = match self.client.stat(path).await.map_err(failed) {
+            Ok(entry) => self.set_mode(ino, path, entry.permissions.bits() & !added).await,
             Err(errno) => Err(errno),
         };
         if restored.is_err() {

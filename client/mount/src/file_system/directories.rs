@@ -94,17 +94,17 @@ impl FileSystem {
             let new = self.table.lock().open_children(ino, Presence::New);
             let hidden = self.table.lock().open_children(ino, Presence::Hidden);
             let page =
-                self.client.entry_page(&located.path, &after, entries).await.map_err(failed)?;
+                self.client.list_page(&located.path, &after, entries).await.map_err(failed)?;
             if ino != ROOT && !located.path.has_snapshot() && page.directory.0 != ino {
                 return Err(Errno::STALE);
             }
-            let last = page.entries.last().filter(|_| page.more).map(|it| it.status.path.clone());
+            let last = page.entries.last().filter(|_| page.more).map(|it| it.path.clone());
             let mut rows = BTreeMap::new();
             for entry in page.entries {
-                if !hidden.contains_key(&entry.status.path) {
-                    let mut stored = self.stored(&entry.status, entry.link_target);
+                if !hidden.contains_key(&entry.path) {
+                    let mut stored = self.stored(&entry);
                     stored.has_no_user_xattrs = page.has_no_user_xattrs;
-                    rows.insert(entry.status.path, stored);
+                    rows.insert(entry.path, stored);
                 }
             }
             let table = self.table.lock();

@@ -184,7 +184,7 @@ impl FileSystem {
     }
 
     fn keep_reader(&self, file: &File, reader: FileReader, at: Moment) -> Outcome<Arc<Reader>> {
-        let stored = self.stored(reader.status(), None);
+        let stored = self.stored(reader.status());
         let version = stored.version;
         self.table.lock().refresh(file.ino, stored, at)?;
         let truncations = reader.truncations();

@@ -1,6 +1,6 @@
 //! Looks up, creates, deletes and renames directory entries.
 
-use doldam_client::{Entry, PinnedPath};
+use doldam_client::{FileStatus, PinnedPath};
 use doldam_proto::limits::LINK_TARGET_BYTES_MAX;
 use rustix::io::Errno;
 use tracing::warn;
@@ -47,7 +47,7 @@ impl FileSystem {
             _ => {
                 let mut pinned = self.pinned(Place { parent, name })?;
                 pinned.inode = None;
-                let entry = self.client.pinned_entry(&pinned).await.map_err(refused);
+                let entry = self.client.stat_pinned(&pinned).await.map_err(refused);
                 if matches!(entry, Err(Errno::NOENT)) {
                     self.table.lock().not_found(parent, name, located.at);
                 }
@@ -69,8 +69,8 @@ impl FileSystem {
         self.table.lock().pinned(place.parent, place.name)
     }
 
-    fn found(&self, parent: u64, name: &str, entry: Entry, at: Moment) -> Outcome<Attr> {
-        let stored = self.stored(&entry.status, entry.link_target);
+    fn found(&self, parent: u64, name: &str, entry: FileStatus, at: Moment) -> Outcome<Attr> {
+        let stored = self.stored(&entry);
         let ino = self.table.lock().found(parent, name, stored, at)?;
         self.attr(ino)
     }

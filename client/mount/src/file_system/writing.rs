@@ -370,7 +370,7 @@ impl FileSystem {
         if let Some(stage) = stage {
             stage.version = Version::of(&status);
         }
-        self.table.lock().committed(file.ino, self.stored(&status, None), self.now())
+        self.table.lock().committed(file.ino, self.stored(&status), self.now())
     }
 
     /// Logs at most one line per minute, because an outage affects every commit.

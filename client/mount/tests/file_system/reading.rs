@@ -48,7 +48,7 @@ async fn a_listing_rules_out_only_attributes_that_do_not_exist() {
     for (ino, is_plain) in [(inner, true), (outer, false)] {
         fs.setxattr(ino, "user.k", b"v", 0).await.unwrap();
         assert_eq!(fs.listxattr(ino).await.unwrap(), b"user.k\0");
-        assert_eq!(mount.other.entry_page("/m", "", 0).await.unwrap().has_no_user_xattrs, is_plain);
+        assert_eq!(mount.other.list_page("/m", "", 0).await.unwrap().has_no_user_xattrs, is_plain);
         mount.list(ROOT).await;
         assert_eq!(fs.listxattr(outer).await.unwrap().is_empty(), is_plain);
     }

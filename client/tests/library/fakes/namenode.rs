@@ -417,6 +417,7 @@ fn finish(
         below: None,
         policy: DirectoryPolicy::default(),
         changed_below: None,
+        link_target: None,
     };
     File { status, blocks }
 }

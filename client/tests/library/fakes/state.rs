@@ -127,6 +127,7 @@ impl State {
             below: None,
             policy: DirectoryPolicy::default(),
             changed_below: None,
+            link_target: None,
         };
         tables.files.insert(path.to_owned(), File { status, blocks });
     }

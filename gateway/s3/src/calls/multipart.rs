@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use doldam_client::Permissions;
 use doldam_proto::object::{PARTS_MAX, etag};
 use doldam_proto::wire::object_command::Change;
 use doldam_proto::wire::{

@@ -85,7 +85,7 @@ async fn respond(target: &Target<'_>, options: ReadOptions) -> Result<Found, Htt
         }
         Show::Status => {
             return Ok(Found::Json(
-                Json(Entry::from(client.entry(&target.path).await?)).into_response(),
+                Json(Entry::from(client.stat(&target.path).await?)).into_response(),
             ));
         }
         Show::Blocks => {

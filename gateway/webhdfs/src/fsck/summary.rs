@@ -104,7 +104,7 @@ impl Summary {
         self.blocks += replicated;
         self.misreplicated += match erasure {
             Some(erasure) if erasure.misplaced_stripes > 0 => {
-                checked.misreplicated_blocks.len() as u64
+                file.misreplicated_blocks.len() as u64
             }
             Some(_) | None => u64::from(*misreplicated),
         };

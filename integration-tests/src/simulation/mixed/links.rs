@@ -56,7 +56,7 @@ impl Links {
                 1 => client
                     .symlink_replacing("../second", &old.path)
                     .await
-                    .map(|link| old.inode = Some(link.status.inode)),
+                    .map(|link| old.inode = Some(link.inode)),
                 2 => client.rename_pinned(&old, &new, false).await.map(|()| new.inode = old.inode),
                 _ => client.remove_file(&new).await,
             };
@@ -78,9 +78,9 @@ impl Links {
     /// Checks the state of each round, and deletes all links.
     pub(super) async fn check(&self, client: &Client) -> Result<Option<Violation>, ClientError> {
         client.mkdir(DIRECTORY, true).await?;
-        let entries = client.entry_page(DIRECTORY, "", 0).await?.entries;
+        let entries = client.list_page(DIRECTORY, "", 0).await?.entries;
         for entry in &entries {
-            match client.open(format!("{DIRECTORY}/{}", entry.status.path)).await {
+            match client.open(format!("{DIRECTORY}/{}", entry.path)).await {
                 Ok(_) => return Ok(Some(Violation::new(PROMISE, format!("{entry:?} was opened")))),
                 Err(error) if error.is_link() => {}
                 Err(error) => return Err(error),
@@ -88,7 +88,7 @@ impl Links {
         }
         for (number, round) in self.rounds.take().into_iter().enumerate() {
             let found = names(number).map(|name| {
-                entries.iter().find(|entry| entry.status.path == name)?.link_target.as_deref()
+                entries.iter().find(|entry| entry.path == name)?.link_target.as_deref()
             });
             if found != STATES[round.acknowledged] && found != STATES[round.requested] {
                 let what = format!("round {number} has {found:?} after {round:?}");

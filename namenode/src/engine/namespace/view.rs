@@ -64,7 +64,7 @@ pub(crate) use writes::{
 
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
-use doldam_proto::file::{DirectoryPolicy, Entry, FileKind, FileStatus};
+use doldam_proto::file::{DirectoryPolicy, FileKind, FileStatus};
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX, NAME_BYTES_MAX};
 use doldam_proto::path::FsPath;
@@ -160,23 +160,6 @@ pub(crate) fn if_exists(
         Err(NamespaceError::Refused(_)) => Ok(None),
         Err(NamespaceError::Store(error)) => Err(error),
     }
-}
-
-/// Adds the target to the `status` of a symbolic link, which is at `path` or in the directory `path`.
-pub(crate) fn entry_of(
-    tables: &dyn Tables,
-    path: &FsPath,
-    status: FileStatus,
-) -> Result<Entry, StoreError> {
-    if !status.is_link() {
-        return Ok(Entry::new(status, None));
-    }
-    let entered = if path.has_snapshot() { place::enter(tables, path)? } else { None };
-    let record = match entered {
-        Some(entered) => inodes::require(&entered.past, status.inode)?,
-        None => inodes::require(tables, status.inode)?,
-    };
-    Ok(Entry::new(status, Some(record.link_target)))
 }
 
 /// One page of a listing.
@@ -446,11 +429,12 @@ pub(super) fn status_of(
         being_written: false,
         owner: record.owner.clone(),
         group: record.group.clone(),
-        permissions: permissions_of(record).with_link(link::is_link(record)),
+        permissions: permissions_of(record),
         accessed_ms: record.accessed_ms,
         below: None,
         policy: DirectoryPolicy::default(),
         changed_below: None,
+        link_target: link::is_link(record).then(|| record.link_target.clone()),
     };
     if let Some(file) = &record.file {
         let digest = FileDigest::from_slice(&file.digest).ok_or_else(|| {

@@ -73,20 +73,19 @@ impl Files {
         let wanted = [(request.to_read, Access::Read), (request.to_write, Access::Write)];
         let wanted: Vec<Access> =
             wanted.into_iter().filter_map(|(is, access)| is.then_some(access)).collect();
-        let entry = self.flushes.read_current(IfUnknown::UseRecorded, |tables, open| {
+        let read = self.flushes.read_current(IfUnknown::UseRecorded, |tables, open| {
             access::check_access(tables, &caller, &path, &wanted)?;
             view::check_inodes(tables, &path, request.expected)?;
             let status = view::stat_for(tables, &caller, &path)?;
             open.note(&status);
-            Ok(view::entry_of(tables, &path, status)?)
+            Ok(status)
         });
-        let mut entry = entry.await?;
-        let status = &mut entry.status;
-        if request.summarize && lacks_summary(status) {
+        let mut status = read.await?;
+        if request.summarize && lacks_summary(&status) {
             status.below = Some(Box::pin(summarize(&self.driver, &caller, &path)).await?);
         }
-        require_capability(request.summary_optional || !lacks_summary(status))?;
-        Ok(wire::StatResponse { status: Some(entry.into()) })
+        require_capability(request.summary_optional || !lacks_summary(&status))?;
+        Ok(wire::StatResponse { status: Some(status.into()) })
     }
 
     pub(super) async fn stat_batch(
@@ -136,15 +135,10 @@ impl Files {
             };
             let inodes = page.entries.iter().map(|status| status.inode).collect();
             let is_plain = !path.has_snapshot() && !view::any_has_user_xattr(tables, inodes)?;
-            let mut entries = Vec::with_capacity(page.entries.len());
-            for status in page.entries {
-                entries.push(view::entry_of(tables, &path, status)?);
-            }
-            Ok((entries, page.more, page.inode.0, is_plain, attributes))
+            Ok((page.entries, page.more, page.inode.0, is_plain, attributes))
         });
         let (entries, more, inode_id, has_no_user_xattrs, attributes) = read.await?;
-        let mut statuses = entries.iter().map(|entry| &entry.status);
-        require_capability(request.summary_optional || !statuses.any(lacks_summary))?;
+        require_capability(request.summary_optional || !entries.iter().any(lacks_summary))?;
         Ok(wire::ListResponse {
             entries: entries.into_iter().map(Into::into).collect(),
             more,

@@ -74,6 +74,7 @@ fn status() -> impl Strategy<Value = FileStatus> {
                     ..Default::default()
                 },
                 changed_below: Some(created_ms),
+                link_target: None,
             };
             let Some((bits, digest, durability, length, replication)) = file else {
                 return directory;
@@ -88,6 +89,7 @@ fn status() -> impl Strategy<Value = FileStatus> {
                 below: None,
                 policy: DirectoryPolicy::default(),
                 changed_below: None,
+                link_target: None,
                 ..directory
             }
         },

@@ -71,6 +71,7 @@ fn status_of(tables: &Tables, path: &str) -> Option<FileStatus> {
         below: Some(DirectoryTotals::default()),
         policy: DirectoryPolicy::default(),
         changed_below: None,
+        link_target: None,
     };
     let below = format!("{}/", path.trim_end_matches('/'));
     let has_files = || tables.files.keys().any(|file| file.starts_with(&below));

@@ -6,7 +6,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::entry_command::Change as EntryChange;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    DeleteCommand, EntryCommand, EntryRename, EntryUpdate, FileStatus, MkdirCommand, RenameCommand,
+    DeleteCommand, EntryCommand, EntryRename, EntryUpdate, MkdirCommand, RenameCommand,
     SetAttributesCommand,
 };
 
@@ -54,7 +54,7 @@ pub(crate) fn apply(
     let record = inodes::require(&txn.set, inode)?;
     let viewer = txn.caller().map(Viewer::of).unwrap_or_default();
     let status = viewer.redact(status_of(path.to_string(), inode, &record)?, &record);
-    Ok(Kind::Entry(FileStatus { link_target: record.link_target, ..FileStatus::from(status) }))
+    Ok(Kind::Entry(status.into()))
 }
 
 /// Whether `change` removes or updates an entry, which no quota prevents.

@@ -15,6 +15,8 @@ use crate::engine::tables::{StoreError, Tables};
 /// Maximum number of entries examined for one page. The page may be empty if all of them are only ancestors of deleted
 /// entries.
 const SCANNED_ENTRIES_MAX: usize = 10_000;
+/// The length of paths and link targets at which a page ends, so that it fits a message.
+const PAGE_TEXT_BYTES_MAX: usize = 2 << 20;
 
 /// A file or directory that was moved to the trash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,9 +77,14 @@ pub(crate) fn trash_page_of(
         levels.push((directory, name.to_owned()));
         next = children::get(tables, directory, name)?;
     }
-    let (mut entries, mut looked) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut looked = 0;
+    let mut text_bytes = 0;
     while let Some((directory, after)) = levels.last_mut() {
-        if entries.len() == max || looked == SCANNED_ENTRIES_MAX {
+        if entries.len() == max
+            || looked == SCANNED_ENTRIES_MAX
+            || text_bytes >= PAGE_TEXT_BYTES_MAX
+        {
             return Ok(TrashPage { entries, next: Some(joined(&levels)) });
         }
         let found = child_names(tables, *directory, after, 1)?.0.pop();
@@ -91,6 +98,7 @@ pub(crate) fn trash_page_of(
         // The first level holds the directories that are named after the time.
         if record.deleted_ms != 0 && levels.len() > 1 {
             let status = status_of(format!("{home}/{}", joined(&levels)), child, &record)?;
+            text_bytes += status.path.len() + record.link_target.len();
             entries.push(Deleted {
                 status: Viewer::of(caller).redact(status, &record),
                 deleted_ms: record.deleted_ms,

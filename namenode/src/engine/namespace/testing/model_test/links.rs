@@ -20,8 +20,7 @@ impl Pair {
     /// Checks that the entry at `at` has the target of `file`, if any, and that a link cannot be read.
     pub(super) fn compare_link(&self, at: &str, status: &FileStatus, file: &File) {
         let tables = &self.world.tables;
-        let entry = view::entry_of(tables, &path(at), status.clone()).unwrap();
-        assert_eq!(entry.link_target, file.target(), "{at}");
+        assert_eq!(status.link_target, file.target(), "{at}");
         if status.is_link() {
             view::locate(tables, &path(at), 0, 1, status.inode).unwrap_err();
         }
