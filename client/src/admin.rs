@@ -36,13 +36,14 @@ pub use self::membership::{
     ReplacedDatanode, SlowDatanode,
 };
 pub use self::open_files::{BlockingFile, OpenFiles, SpaceHolder, StuckRecovery};
-pub use self::placement::{CheckedFile, MisreplicatedBlock};
+pub use self::placement::MisreplicatedBlock;
 pub use self::probe::{Probe, ProbeFailure, ProbeStep};
 pub use self::repair::{
     AtRisk, BalanceReport, CopyReason, NodeMode, NodeReason, RepairReport, RunningCopy, StuckFile,
     WaitingBlock,
 };
 pub use self::scaling::{DatanodeCounts, ScaleReport};
+use crate::erasure::report::FileErasure;
 use crate::error::ClientError;
 use crate::metadata::{Metadata, bad_answer};
 pub use backup::BackupPart;
@@ -190,12 +191,21 @@ pub struct FsckFile {
     pub length: u64,
     /// Replication factor of the file.
     pub replication: u32,
-    /// The health of the file's worst block.
+    /// The health of the file's worst block, which does not depend on placement.
     pub health: BlockHealth,
     /// Number of blocks.
     pub block_count: u32,
     /// The file's blocks; only the unhealthy ones if only problems were requested.
     pub blocks: Vec<FsckBlock>,
+    /// Number of blocks whose replicas are all on one host or in one rack, although a datanode elsewhere is live,
+    /// or whose stripe is misplaced. It is 0 unless placement was checked.
+    pub misreplicated: u32,
+    /// The mis-replicated blocks among those listed in `blocks`.
+    pub misreplicated_blocks: Vec<MisreplicatedBlock>,
+    /// Why datanodes with its bad replicas cannot open some of their files, and the remedy. Such replicas may be intact.
+    pub denials: Vec<String>,
+    /// The file's stripes; `None` if no erasure coding policy was ever set.
+    pub erasure: Option<FileErasure>,
 }
 
 /// The health of one block.
@@ -349,6 +359,10 @@ impl TryFrom<wire::FsckFile> for FsckFile {
             length: file.length,
             replication: file.replication,
             block_count: file.block_count,
+            misreplicated: file.misreplicated,
+            misreplicated_blocks: file.blocks.iter().filter_map(MisreplicatedBlock::of).collect(),
+            denials: file.denials,
+            erasure: file.erasure.map(TryInto::try_into).transpose()?,
             blocks: file.blocks.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         })
     }

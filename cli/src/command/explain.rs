@@ -103,7 +103,7 @@ async fn explain(
         (None, true) => PAGE_BLOCKS,
         (None, false) => SHOWN_BLOCKS,
     };
-    let (file, erasure) = ask(client, path, next, first_page).await?;
+    let file = ask(client, path, next, first_page).await?;
     let count = block_count(&file);
     if args.block.is_some_and(|block| block >= count) {
         let blocks = counted(u64::from(count), "block", "blocks");
@@ -111,14 +111,14 @@ async fn explain(
         return Err(CommandError::request(what, "blocks are numbered from 0"));
     }
     if !session.output.is_json() {
-        session.output.text(&headline(path, &file, erasure.as_ref(), count))?;
+        session.output.text(&headline(path, &file, file.erasure.as_ref(), count))?;
     }
     let inode = file.status.inode;
-    next += print(session, path, file, erasure)?;
+    next += print(session, path, file)?;
     while args.all && next < count {
-        let (file, erasure) = ask(client, path, next, PAGE_BLOCKS).await?;
+        let file = ask(client, path, next, PAGE_BLOCKS).await?;
         check_same(path, inode, &file)?;
-        next += print(session, path, file, erasure)?;
+        next += print(session, path, file)?;
     }
     if args.block.is_none() && next < count && !session.output.is_json() {
         let more = counted(u64::from(count - next), "more block", "more blocks");
@@ -134,11 +134,8 @@ async fn ask(
     path: &str,
     first: u32,
     max: u32,
-) -> Result<(ExplainedFile, Option<FileErasure>), CommandError> {
-    client
-        .explain_with_stripes(path, first, max)
-        .await
-        .map_err(CommandError::cluster("explain", path))
+) -> Result<ExplainedFile, CommandError> {
+    client.explain(path, first, max).await.map_err(CommandError::cluster("explain", path))
 }
 
 /// Fails if the file was replaced or truncated while its blocks were being listed.
@@ -151,13 +148,8 @@ fn check_same(path: &str, inode: InodeId, file: &ExplainedFile) -> Result<(), Co
 }
 
 /// Prints the blocks in `file`, and returns their number.
-fn print(
-    session: &mut Session,
-    path: &str,
-    file: ExplainedFile,
-    erasure: Option<FileErasure>,
-) -> Result<u32, CommandError> {
-    let (stripes, why) = erasure.map(|it| (it.stripes, it.why_replicated)).unwrap_or_default();
+fn print(session: &mut Session, path: &str, file: ExplainedFile) -> Result<u32, CommandError> {
+    let (stripes, why) = file.erasure.map(|it| (it.stripes, it.why_replicated)).unwrap_or_default();
     let (mut shown, mut printed) = (None, 0);
     for block in file.blocks {
         let stripe = stripes.iter().find(|it| it.contains(block.id));

@@ -5,7 +5,7 @@ use std::fmt;
 use std::pin::pin;
 use std::slice;
 
-use doldam_client::{BlockHealth, CheckedFile, Client, FsPath, FsckBlock, FsckFile};
+use doldam_client::{BlockHealth, Client, FsPath, FsckBlock, FsckFile};
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use serde::Serialize;
 
@@ -61,14 +61,14 @@ pub(crate) struct FsckArgs {
     _implied: u8,
 }
 
-/// The result of checking one file. `--json` prints the fields of [`CheckedFile`].
+/// The result of checking one file. `--json` prints the fields of [`FsckFile`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct FileRecord(CheckedFile);
+struct FileRecord(FsckFile);
 
 impl fmt::Display for FileRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FsckFile { path, replication, health, block_count, blocks, .. } = &self.0.file;
+        let FsckFile { path, replication, health, block_count, blocks, .. } = &self.0;
         let blocks_word = counted(u64::from(*block_count), "block", "blocks");
         let is_only_misplaced = *health == BlockHealth::Healthy && self.0.misreplicated > 0;
         let verdict = match *health {
@@ -119,8 +119,8 @@ impl fmt::Display for FileRecord {
 }
 
 /// Whether the file's worst problem is a stripe that must be rebuilt.
-fn is_degraded(file: &CheckedFile) -> bool {
-    file.file.health == BlockHealth::UnderReplicated
+fn is_degraded(file: &FsckFile) -> bool {
+    file.health == BlockHealth::UnderReplicated
         && file.erasure.as_ref().is_some_and(|erasure| erasure.degraded_stripes > 0)
 }
 
@@ -262,11 +262,11 @@ async fn check(
     let mut files = client.fsck_with_placement(path, !all);
     while let Some(file) = files.next().await {
         let file = file.map_err(CommandError::cluster("check", path))?;
-        if reported.as_ref().is_some_and(|reported| !comes_after(&file.file.path, reported)) {
+        if reported.as_ref().is_some_and(|reported| !comes_after(&file.path, reported)) {
             continue;
         }
-        *last = Some(file.file.path.clone());
-        let (health, is_misreplicated) = (file.file.health, file.misreplicated > 0);
+        *last = Some(file.path.clone());
+        let (health, is_misreplicated) = (file.health, file.misreplicated > 0);
         if is_degraded(&file) {
             findings.degraded += 1;
         } else {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
-use doldam_client::{CheckedFile, Client, FsckBlock};
+use doldam_client::{Client, FsckBlock};
 use doldam_proto::limits::REPLICATION_MAX;
 use futures::StreamExt;
 use serde::Serialize;
@@ -169,11 +169,14 @@ async fn wait(
         let (mut blocks, mut ready) = (0, 0);
         let mut files = client.fsck_with_placement(path, false);
         while let Some(checked) = files.next().await {
-            let CheckedFile { file, erasure, .. } =
-                checked.map_err(CommandError::cluster("inspect", path))?;
+            let mut file = checked.map_err(CommandError::cluster("inspect", path))?;
             // A converted file whose factor has not changed keeps its stripes.
-            let kept =
-                erasure.filter(|it| it.pending_bytes == 0).map(|it| it.stripes).unwrap_or_default();
+            let kept = file
+                .erasure
+                .take()
+                .filter(|it| it.pending_bytes == 0)
+                .map(|it| it.stripes)
+                .unwrap_or_default();
             let is_ready = |block: &&FsckBlock| {
                 block.live == args.replication
                     || kept.iter().any(|stripe| stripe.protects(block.id))

@@ -22,6 +22,8 @@ pub struct ExplainedFile {
     pub blocks: Vec<ExplainedBlock>,
     /// A human-readable description of the placement policy for new replicas.
     pub rule: String,
+    /// The stripes of these blocks; `None` if no erasure coding policy was ever set.
+    pub erasure: Option<FileErasure>,
 }
 
 /// The details of one block: its position, hash, replicas and repair state.
@@ -69,25 +71,9 @@ impl Client {
         first_block: u32,
         blocks_max: u32,
     ) -> Result<ExplainedFile, ClientError> {
-        Ok(self.explain_with_stripes(path, first_block, blocks_max).await?.0)
-    }
-
-    /// Like [`explain`](Self::explain), but also describes the stripes of these blocks, unless no erasure coding policy
-    /// was ever set. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`explain`](Self::explain).
-    pub async fn explain_with_stripes(
-        &self,
-        path: impl AsRef<str>,
-        first_block: u32,
-        blocks_max: u32,
-    ) -> Result<(ExplainedFile, Option<FileErasure>), ClientError> {
         let path = parse(path.as_ref())?.to_string();
         let request = wire::ExplainRequest { path, first_block, blocks_max };
-        let mut response = self.metadata().explain(request).await?;
-        let erasure = response.erasure.take().map(TryInto::try_into).transpose()?;
-        Ok((response.try_into()?, erasure))
+        self.metadata().explain(request).await?.try_into()
     }
 }
 
@@ -101,6 +87,7 @@ impl TryFrom<wire::ExplainResponse> for ExplainedFile {
             status: status.try_into()?,
             blocks: blocks.collect::<Result<_, _>>()?,
             rule: answer.rule,
+            erasure: answer.erasure.map(TryInto::try_into).transpose()?,
         })
     }
 }

@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 use serde::Serialize;
 
 use super::{ErasurePolicy, scheme, unless_empty};
-use crate::admin::CheckedFile;
+use crate::admin::FsckFile;
 use crate::client::Client;
 use crate::error::ClientError;
 
@@ -127,11 +127,11 @@ impl StripeReport {
 
 impl Client {
     /// Like [`fsck`](Self::fsck) for all files, but lists no blocks and no stripes. Each file's
-    /// [`erasure`](CheckedFile::erasure) says how far its conversion has come.
+    /// [`erasure`](FsckFile::erasure) says how far its conversion has come.
     pub fn erasure_progress(
         &self,
         path: impl AsRef<str>,
-    ) -> BoxStream<'static, Result<CheckedFile, ClientError>> {
+    ) -> BoxStream<'static, Result<FsckFile, ClientError>> {
         self.check_files(
             path.as_ref(),
             wire::FsckRequest { only_erasure: true, ..Default::default() },

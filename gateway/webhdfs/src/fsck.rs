@@ -13,9 +13,7 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
-use doldam_client::{
-    BlockHealth, BlockId, CheckedFile, Client, ClientError, FsckBlock, StripeState,
-};
+use doldam_client::{BlockHealth, BlockId, Client, ClientError, FsckBlock, FsckFile, StripeState};
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
@@ -107,16 +105,13 @@ fn failed(path: &str, why: &str) -> String {
 }
 
 /// Returns the blocks of a file that parity protects.
-fn coded_blocks(checked: &CheckedFile) -> BTreeSet<BlockId> {
-    let stripes = checked
-        .erasure
-        .iter()
-        .flat_map(|it| &it.stripes)
-        .filter(|it| it.state >= StripeState::Sealed);
+fn coded_blocks(file: &FsckFile) -> BTreeSet<BlockId> {
+    let stripes =
+        file.erasure.iter().flat_map(|it| &it.stripes).filter(|it| it.state >= StripeState::Sealed);
     let held = stripes
         .flat_map(|it| it.members.iter().map(|member| member.id).chain(it.split_blocks.clone()));
     let held: BTreeSet<BlockId> = held.collect();
-    checked.file.blocks.iter().map(|block| block.id).filter(|id| held.contains(id)).collect()
+    file.blocks.iter().map(|block| block.id).filter(|id| held.contains(id)).collect()
 }
 
 /// Whether a block is readable but has too few replicas.
@@ -129,7 +124,7 @@ struct Check {
     client: Client,
     path: String,
     parameters: Parameters,
-    files: BoxStream<'static, Result<CheckedFile, ClientError>>,
+    files: BoxStream<'static, Result<FsckFile, ClientError>>,
     summary: Summary,
 }
 
@@ -140,13 +135,13 @@ impl Check {
 
     /// Returns the lines about the next file that has any.
     async fn next(&mut self) -> Result<Option<String>, ClientError> {
-        while let Some(checked) = self.files.next().await.transpose()? {
-            self.summary.add(&checked);
-            let mut lines = self.describe(&checked);
-            if self.has("delete") && checked.file.health == BlockHealth::Missing {
+        while let Some(file) = self.files.next().await.transpose()? {
+            self.summary.add(&file);
+            let mut lines = self.describe(&file);
+            if self.has("delete") && file.health == BlockHealth::Missing {
                 // The blocks may only be on datanodes that are down, so the file stays recoverable.
-                let moved = self.client.trash(&checked.file.path, false).await?;
-                lines += &format!("{}: moved to {moved}\n", checked.file.path);
+                let moved = self.client.trash(&file.path, false).await?;
+                lines += &format!("{}: moved to {moved}\n", file.path);
             }
             if !lines.is_empty() {
                 return Ok(Some(lines));
@@ -155,8 +150,8 @@ impl Check {
         Ok(None)
     }
 
-    fn describe(&self, checked: &CheckedFile) -> String {
-        let (file, coded) = (&checked.file, coded_blocks(checked));
+    fn describe(&self, file: &FsckFile) -> String {
+        let coded = coded_blocks(file);
         let (path, mut lines) = (&file.path, String::new());
         let missing = file.blocks.iter().filter(|block| block.health == BlockHealth::Missing);
         if self.has("listcorruptfileblocks") {
@@ -168,7 +163,7 @@ impl Check {
             let replication = file.replication;
             let blocks = file.block_count;
             let state = if file.health == BlockHealth::Healthy { " OK" } else { "" };
-            let mut stripes = checked.erasure.iter().flat_map(|it| &it.stripes);
+            let mut stripes = file.erasure.iter().flat_map(|it| &it.stripes);
             let stored = match stripes.find(|it| it.state >= StripeState::Sealed) {
                 Some(stripe) => format!(
                     "erasure-coded: policy={}-1024k",

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use doldam_client::{BlockHealth, CheckedFile};
+use doldam_client::{BlockHealth, FsckFile};
 
 use super::survival::disks::valid_sidecars;
 use super::{Copy, replica_copies};
@@ -15,17 +15,17 @@ use crate::simulation::{held_files, stream_snapshots};
 ///
 /// # Errors
 /// Describes the first difference. The cluster may still be recovering.
-pub fn check(world: &World, files: &[CheckedFile]) -> Result<(), String> {
+pub fn check(world: &World, files: &[FsckFile]) -> Result<(), String> {
     let copies = replica_copies(world);
     let mut listed: BTreeSet<(usize, String)> = BTreeSet::new();
     // The replicas of snapshotted files that clients flush and append to. The oracle may not know their content,
     // because a writer may have extended the block beyond the snapshot's length without recording the bytes.
     let mut unknown: BTreeSet<String> = BTreeSet::new();
-    for CheckedFile { file, erasure, .. } in files {
+    for file in files {
         if file.health != BlockHealth::Healthy {
             return Err(format!("{} is {:?}: {:?}", file.path, file.health, file.blocks));
         }
-        let members = erasure.iter().flat_map(|it| &it.stripes).flat_map(|it| &it.members);
+        let members = file.erasure.iter().flat_map(|it| &it.stripes).flat_map(|it| &it.members);
         let members = members.map(|it| (it.id, it.generation, &it.replicas));
         let blocks = file.blocks.iter().map(|it| (it.id, it.generation, &it.replicas));
         for (block, generation, replicas) in blocks.chain(members) {

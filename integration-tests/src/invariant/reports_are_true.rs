@@ -4,7 +4,7 @@
 mod claims;
 mod stripe_placement;
 
-use doldam_client::{BlockHealth, CheckedFile, FsckBlock, NodeState};
+use doldam_client::{BlockHealth, FsckBlock, FsckFile, NodeState};
 
 pub use self::claims::Claims;
 pub use self::stripe_placement::check_converted;
@@ -142,15 +142,15 @@ fn check_file(
 ) -> Result<(), String> {
     let online = &conditions.online;
     let checked = claims.files.get(&file.path).ok_or("fsck omits the file")?;
-    if !file.is_readable(online) && checked.file.health != BlockHealth::Missing {
+    if !file.is_readable(online) && checked.health != BlockHealth::Missing {
         return Err("the file is unreadable".to_owned());
     }
-    let is_clean = checked.file.health == BlockHealth::Healthy && checked.misreplicated == 0;
+    let is_clean = checked.health == BlockHealth::Healthy && checked.misreplicated == 0;
     if is_clean || !claims.findings.contains(&file.path) {
         file.blocks.iter().try_for_each(|block| check_clean(topology, block, conditions))?;
     }
     for (index, block) in file.blocks.iter().enumerate() {
-        let claimed = checked.file.blocks.get(index).filter(|it| it.id == block.id);
+        let claimed = checked.blocks.get(index).filter(|it| it.id == block.id);
         check_replicas(topology, claimed.ok_or("fsck omits a block")?, block, online)?;
         check_margin(topology, checked, block, online)?;
     }
@@ -201,7 +201,7 @@ fn check_replicas(
 
 fn check_margin(
     topology: &Topology,
-    checked: &CheckedFile,
+    checked: &FsckFile,
     block: &StoredBlock,
     online: &Datanodes,
 ) -> Result<(), String> {

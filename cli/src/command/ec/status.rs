@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use doldam_client::{CheckedFile, Client, FsPath};
+use doldam_client::{Client, FsPath, FsckFile};
 use futures::StreamExt;
 use serde::Serialize;
 
@@ -90,10 +90,10 @@ impl ConversionRecord {
         Ok(record)
     }
 
-    fn add(&mut self, CheckedFile { file, erasure, .. }: CheckedFile) {
+    fn add(&mut self, mut file: FsckFile) {
         self.files += 1;
         self.bytes += file.length;
-        let Some(erasure) = erasure else {
+        let Some(erasure) = file.erasure.take() else {
             return self.count(
                 file.path,
                 file.length,

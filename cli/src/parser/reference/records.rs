@@ -68,7 +68,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("setfattr", LINES, "SetRecord"),
     ("checksum", LINES, "ChecksumRecord"),
     ("checksum --check", LINES, "CheckRecord"),
-    ("fsck", LINES, "CheckedFile"),
+    ("fsck", LINES, "FsckFile"),
     ("explain", LINES, "BlockRecord<'a>"),
     ("whoami", ONE, "WhoAmI"),
     ("doctor", ONE, "Examination"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use doldam_client::{BlockHealth, CheckedFile, FileErasure, NodeState, StripeMember, StripeState};
+use doldam_client::{BlockHealth, FileErasure, FsckFile, NodeState, StripeMember, StripeState};
 use doldam_hadoop::wire::Datanode;
 
 #[derive(Debug, Default)]
@@ -94,9 +94,9 @@ fn share(count: u64, of: u64) -> String {
 }
 
 impl Summary {
-    pub(super) fn add(&mut self, checked: &CheckedFile) {
-        let CheckedFile { file, misreplicated, erasure, .. } = checked;
-        let coded = super::coded_blocks(checked);
+    pub(super) fn add(&mut self, file: &FsckFile) {
+        let FsckFile { misreplicated, erasure, .. } = file;
+        let coded = super::coded_blocks(file);
         let replicated = u64::from(file.block_count).saturating_sub(coded.len() as u64);
         self.bytes += file.length.saturating_sub(erasure.as_ref().map_or(0, |it| it.coded_bytes));
         self.files += u64::from(replicated > 0 || coded.is_empty());

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use doldam_client::{CheckedFile, Client, ClientError, ClusterStatus, RepairReport};
+use doldam_client::{Client, ClientError, ClusterStatus, FsckFile, RepairReport};
 use futures::TryStreamExt;
 use prometheus_client::encoding::text::encode;
 
@@ -17,7 +17,7 @@ pub struct Claims {
     /// `admin repair`.
     pub(super) repair: RepairReport,
     /// What `fsck` says of each file, by path.
-    pub(super) files: BTreeMap<String, CheckedFile>,
+    pub(super) files: BTreeMap<String, FsckFile>,
     /// The paths that `fsck` lists if it is asked only for problems.
     pub(super) findings: BTreeSet<String>,
     /// The leader's `/metrics`.
@@ -48,9 +48,9 @@ impl Claims {
         }
         for root in listing::roots(client).await? {
             let all: Vec<_> = client.fsck_with_placement(&root, false).try_collect().await?;
-            claims.files.extend(all.into_iter().map(|it| (it.file.path.clone(), it)));
+            claims.files.extend(all.into_iter().map(|it| (it.path.clone(), it)));
             let found: Vec<_> = client.fsck_with_placement(&root, true).try_collect().await?;
-            claims.findings.extend(found.into_iter().map(|it| it.file.path));
+            claims.findings.extend(found.into_iter().map(|it| it.path));
         }
         Ok(claims)
     }

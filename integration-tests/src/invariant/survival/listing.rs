@@ -66,8 +66,8 @@ pub async fn all_files(client: &Client) -> Result<Vec<ListedFile>, ClientError> 
 /// # Errors
 /// Fails if the request fails.
 pub async fn file(client: &Client, path: &str) -> Result<ListedFile, ClientError> {
-    let (explained, erasure) = client.explain_with_stripes(path, 0, BLOCKS_MAX).await?;
-    let stripes = erasure.map(|it| it.stripes).unwrap_or_default();
+    let explained = client.explain(path, 0, BLOCKS_MAX).await?;
+    let stripes = explained.erasure.map(|it| it.stripes).unwrap_or_default();
     let blocks = explained.blocks.into_iter().map(|block| ListedBlock {
         id: block.id,
         offset: block.offset,

@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use doldam_client::{CheckedFile, Client, ClientError, ErasureOptions, Scheme, StripeState};
+use doldam_client::{Client, ClientError, ErasureOptions, FsckFile, Scheme, StripeState};
 use doldam_runtime::random::{Random, SeededRandom};
 use doldam_runtime::tasks::with_causes;
 use tokio::io::AsyncWriteExt;
@@ -59,7 +59,7 @@ pub(super) async fn change_policy(
 }
 
 /// Checks that no conversion of `file` is due, and that each of its stripes has its full margin.
-pub(in crate::simulation) fn check_settled(file: &CheckedFile) -> Result<(), String> {
+pub(in crate::simulation) fn check_settled(file: &FsckFile) -> Result<(), String> {
     let is_settled = file.erasure.as_ref().is_none_or(|erasure| {
         erasure.pending_bytes == 0
             && erasure.misplaced_stripes == 0
@@ -68,7 +68,7 @@ pub(in crate::simulation) fn check_settled(file: &CheckedFile) -> Result<(), Str
                     && stripe.members.iter().all(|member| member.replicas.len() == 1)
             })
     });
-    if is_settled { Ok(()) } else { Err(format!("{} has {:?}", file.file.path, file.erasure)) }
+    if is_settled { Ok(()) } else { Err(format!("{} has {:?}", file.path, file.erasure)) }
 }
 
 /// Files that are converted before the faults begin, and must be readable after them.
@@ -153,8 +153,8 @@ pub(in crate::simulation) async fn check_step(
     heal().await?;
     retry(async || client.recommission(LEAVING).await).await?;
 
-    let (file, erasure) = retry(async || client.explain_with_stripes(PATH, 0, 8).await).await?;
-    let last_stripe = erasure.and_then(|mut erasure| erasure.stripes.pop());
+    let file = retry(async || client.explain(PATH, 0, 8).await).await?;
+    let last_stripe = file.erasure.and_then(|mut erasure| erasure.stripes.pop());
     let holders =
         last_stripe.as_ref().map_or(&file.blocks[0].replicas, |it| &it.members[0].replicas);
     let is_holder =
@@ -200,8 +200,7 @@ impl Trial<'_> {
     async fn until(&self, step: StripeState) -> Result<(), Violation> {
         let deadline = Instant::now() + HEALING_MAX;
         loop {
-            let (_, erasure) =
-                retry(async || self.client.explain_with_stripes(PATH, 0, 8).await).await?;
+            let erasure = retry(async || self.client.explain(PATH, 0, 8).await).await?.erasure;
             let state = erasure.as_ref().and_then(|it| it.stripes.last()).map(|it| it.state);
             if state.map_or(step == StripeState::Dissolving, |state| state >= step) {
                 sleep(Duration::from_millis(self.chance.below(30))).await;
