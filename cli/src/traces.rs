@@ -44,12 +44,13 @@ impl Tracing {
         options: &LogOptions,
         overriding: Option<&str>,
     ) -> Result<Self, LogError> {
-        use doldam_runtime::telemetry::{init_logging, init_logging_with_traces};
+        use doldam_runtime::telemetry::{Traces, init_logging};
 
         let Some(endpoint) = global.otlp.clone().filter(|endpoint| !endpoint.is_empty()) else {
-            return init_logging(options, overriding).map(|()| Self(None));
+            return init_logging(options, overriding, None).map(|()| Self(None));
         };
-        let traces = init_logging_with_traces(options, overriding)?;
+        let (spans, traces) = Traces::new();
+        init_logging(options, overriding, Some(spans))?;
         let service = format!("doldam {command}");
         let flush_timeout = if is_server { SERVER_FLUSH_TIMEOUT } else { CLIENT_FLUSH_TIMEOUT };
         Ok(Self(Some(Sending { traces, endpoint, service, flush_timeout })))
@@ -110,7 +111,7 @@ impl Tracing {
         options: &LogOptions,
         overriding: Option<&str>,
     ) -> Result<Self, LogError> {
-        doldam_runtime::telemetry::init_logging(options, overriding).map(|()| Self)
+        doldam_runtime::telemetry::init_logging(options, overriding, None).map(|()| Self)
     }
 
     /// Runs `work` without tracing.

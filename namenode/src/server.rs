@@ -78,7 +78,8 @@ impl Server {
         let listed = self.setup.config.roster().map(|roster| Arc::new(Listed::new(roster)));
         let port = Arc::new(Port::new(Arc::clone(&self.setup.role), listed.clone()));
         self.rpc.spawn_critical("rpc", async move {
-            grpc::serve_shared(services, hadoop, port, listener, STOP_GRACE, &connections).await;
+            let shared = Some(grpc::SharedPort { other: hadoop, guard: port });
+            grpc::serve(services, shared, listener, STOP_GRACE, &connections).await;
             Ok::<_, Infallible>(())
         });
         let last_backup = Box::pin(back_up_before_stop(Arc::clone(&self.gate)));

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use doldam_runtime::access::Access;
-use doldam_runtime::http::{HttpPort, Listeners, Pages, serve_on};
+use doldam_runtime::http::{Endpoints, HttpPort, Listeners, Pages};
 use doldam_runtime::tasks::BackgroundTasks;
 use serde::Serialize;
 
@@ -201,13 +201,8 @@ pub(crate) async fn run(session: &mut Session, args: MirrorArgs) -> CommandResul
         let (listener, bound) =
             gateway::bind(session, address, "--metrics-listen", &access, HttpPort::Text).await?;
         let pages = Pages { registry: Arc::new(metrics.registry()), ..gateway::pages() };
-        serve_on(
-            Listeners { metrics: Some(listener), ..Listeners::default() },
-            pages,
-            None,
-            None,
-            &tasks,
-        );
+        let listeners = Listeners { metrics: Some(listener), ..Listeners::default() };
+        Endpoints::new(pages, None, None, &tasks).serve(listeners, None);
         session.messages.note(&format!("mirror: metrics at http://{bound}/metrics"));
     }
     session.output.ignore_closed_pipe();

@@ -12,7 +12,7 @@ use doldam_mount::fuse::{Mount, MountError, MountOptions, MountPoint, check_requ
 use doldam_mount::{FileSystem, Settings};
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::access::Access;
-use doldam_runtime::http::{Listeners, Pages, serve_on};
+use doldam_runtime::http::{Endpoints, Listeners, Pages};
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking};
 
 use crate::args::{parse_address, parse_block_bytes, parse_bytes, parse_remote};
@@ -204,7 +204,8 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
 
     let tasks = BackgroundTasks::default();
     let pages = Pages { registry: mount.registry(), ..gateway::pages() };
-    serve_on(Listeners { metrics: listener, ..Listeners::default() }, pages, None, None, &tasks);
+    let listeners = Listeners { metrics: listener, ..Listeners::default() };
+    Endpoints::new(pages, None, None, &tasks).serve(listeners, None);
     let address = point.path().display().to_string();
     let ready = ReadyRecord { ready: "mount", address, http: None, https: false, metrics };
     let serving = async {

@@ -121,7 +121,7 @@ impl FakeNamenode {
         let routes = others.add_service(DatanodeServiceServer::new(service));
         let connections = tasks.clone();
         tasks.spawn("fake namenode", async move {
-            grpc::serve(routes, listener, Duration::ZERO, &connections).await;
+            grpc::serve(routes, None, listener, Duration::ZERO, &connections).await;
         });
         Self { address, registered, conversations, answers, tasks }
     }

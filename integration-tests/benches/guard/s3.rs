@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use doldam_client::ClientConfig;
 use doldam_runtime::Seams;
-use doldam_runtime::http::{Health, Listeners, Pages, serve_gateway};
+use doldam_runtime::http::{Endpoints, Health, Listeners, Pages};
 use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_s3::{Options, S3};
@@ -25,7 +25,7 @@ pub(super) async fn start(tasks: &BackgroundTasks, namenode: &str) -> Outcome<St
     let health = Box::new(|| Health::new(true));
     let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
     let listeners = Listeners { http: Some(listener), metrics: None, https: None };
-    serve_gateway(listeners, pages, s3.router(), LONG, tasks);
+    Endpoints::new(pages, None, None, tasks).serve_gateway(listeners, s3.router(), LONG);
     request(&gateway, "PUT /bucket", b"").await?;
     Ok(gateway)
 }

@@ -42,7 +42,7 @@ fn calls(bench: &Bench, in_flight: usize, connections: usize) -> Outcome<()> {
         let address = listener.local_addr()?;
         let connected = tasks.clone();
         tasks.spawn("server", async move {
-            serve(Routes::new(Answers), listener, TIMEOUT, &connected).await;
+            serve(Routes::new(Answers), None, listener, TIMEOUT, &connected).await;
         });
         let channels = (0..connections)
             .map(|_| channel(Arc::clone(&bench.seams.net), &address, TIMEOUT))

@@ -17,7 +17,7 @@ use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, flip_bit, replica_file};
 use doldam_runtime::descriptors::Budget;
-use doldam_runtime::http::{Health, Pages, serve_with};
+use doldam_runtime::http::{Endpoints, Health, Pages};
 use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
@@ -54,7 +54,7 @@ impl Server {
         web.serve(vec![cluster.address().to_owned()]);
         let health = Box::new(|| Health::new(true));
         let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
-        serve_with(listener, pages, Some(web.router()), &tasks);
+        Endpoints::new(pages, None, None, &tasks).serve(listener.into(), Some(web.router()));
         Self { address, tasks }
     }
 

@@ -26,7 +26,7 @@ pub use self::channel::Channel;
 #[cfg(feature = "server")]
 pub use self::server::{
     CONNECTIONS_MAX, Guarded, OtherProtocol, Peer, PortGuard, STREAMS_PER_CONNECTION_MAX, Service,
-    refuse, serve, serve_shared,
+    SharedPort, refuse, serve,
 };
 use crate::net::Net;
 #[cfg(feature = "server")]

@@ -1,7 +1,7 @@
 //! The HTTP endpoints of a server: `/metrics`, `/health`, `/livez`, `/readyz` and `/`.
 //!
 //! It serves HTTP/1 with keep-alive on a bounded number of connections. A request must arrive within a timeout, and the
-//! client must read the response at a minimum rate. Routes added with [`serve_with`] set their own body timeouts.
+//! client must read the response at a minimum rate. Further routes set their own body timeouts.
 
 mod connection;
 mod https;
@@ -39,7 +39,7 @@ use crate::tasks::{BackgroundTasks, Drain};
 mod tests;
 
 /// The maximum number of concurrent HTTP connections. Further ones wait in the kernel's accept queue. A server with
-/// routes from [`serve_with`] allows [more](Budget::gateway_connections). Those routes must limit their slow requests,
+/// further routes allows [more](Budget::gateway_connections). Those routes must limit their slow requests,
 /// so that some connections remain for monitoring.
 pub const CONNECTIONS_MAX: usize = HTTP_CONNECTIONS_MAX;
 /// The maximum number of connections to the metrics-only listener. Their file descriptors come from the server's
@@ -105,71 +105,15 @@ pub struct Listeners {
     pub https: Option<Https>,
 }
 
+impl From<Box<dyn Listener>> for Listeners {
+    /// Returns only a main listener, without TLS.
+    fn from(listener: Box<dyn Listener>) -> Self {
+        Self { http: Some(listener), ..Self::default() }
+    }
+}
+
 /// The check behind `/readyz`. It is called for each request and must be quick.
 pub type Readiness = Box<dyn Fn() -> Health + Send + Sync>;
-
-/// Serves `pages` at `listener` until the server stops. The server is ready when it is healthy.
-pub fn serve(listener: Box<dyn Listener>, pages: Pages, tasks: &BackgroundTasks) {
-    serve_with(listener, pages, None, tasks);
-}
-
-/// Like [`serve`], but adds `routes`, which replace the built-in `/` page. Their handlers must enforce their own
-/// timeouts for reading a request body and for responding.
-pub fn serve_with(
-    listener: Box<dyn Listener>,
-    pages: Pages,
-    routes: Option<Router>,
-    tasks: &BackgroundTasks,
-) {
-    serve_on(
-        Listeners { http: Some(listener), ..Listeners::default() },
-        pages,
-        routes,
-        None,
-        tasks,
-    );
-}
-
-/// Like [`serve`], for a server whose readiness differs from its health. Cancel the returned token to stop serving
-/// early.
-pub fn serve_with_readiness(
-    listener: Box<dyn Listener>,
-    pages: Pages,
-    readiness: Readiness,
-    tasks: &BackgroundTasks,
-) -> CancellationToken {
-    serve_on(
-        Listeners { http: Some(listener), ..Listeners::default() },
-        pages,
-        None,
-        Some(readiness),
-        tasks,
-    )
-}
-
-/// Serves on all `listeners`, with the options of [`serve_with`] and [`serve_with_readiness`]. Cancel the returned
-/// token to stop serving early.
-pub fn serve_on(
-    listeners: Listeners,
-    pages: Pages,
-    routes: Option<Router>,
-    readiness: Option<Readiness>,
-    tasks: &BackgroundTasks,
-) -> CancellationToken {
-    Endpoints::new(pages, readiness, None, tasks).serve(listeners, routes)
-}
-
-/// Serves only `routes` on the main listener, whose connections may be idle for `idle_timeout`. The `pages` and the
-/// metrics are served only on the metrics listener.
-pub fn serve_gateway(
-    listeners: Listeners,
-    pages: Pages,
-    routes: Router,
-    idle_timeout: Duration,
-    tasks: &BackgroundTasks,
-) {
-    Endpoints::new(pages, None, None, tasks).serve_gateway(listeners, routes, idle_timeout);
-}
 
 /// The HTTP endpoints of one server. Its metrics listener can start before the other routes exist.
 pub struct Endpoints {
@@ -215,7 +159,8 @@ impl Endpoints {
         listen(listener, self.monitoring(), None, policy, self.stopping.clone(), &self.tasks);
     }
 
-    /// Serves as [`serve_on`] does. Cancel the returned token to stop serving early.
+    /// Serves on all `listeners` until the server stops, or the returned token is cancelled. `routes` replace the
+    /// built-in `/` page. Their handlers must enforce their own timeouts for reading a request body and for responding.
     pub fn serve(self, listeners: Listeners, routes: Option<Router>) -> CancellationToken {
         let budget = Budget::of_server();
         if let Some(Router { paths, registry }) = routes {
@@ -230,7 +175,8 @@ impl Endpoints {
         self.stopping
     }
 
-    /// Serves as [`serve_gateway`] does.
+    /// Serves only `routes` on the main listener, whose connections may be idle for `idle_timeout`. The pages and the
+    /// metrics are served only on the metrics listener.
     pub fn serve_gateway(self, listeners: Listeners, routes: Router, idle_timeout: Duration) {
         self.monitor.registries.lock().push(routes.registry);
         self.open(listeners, routes.paths, Budget::of_server().gateway_connections(), idle_timeout);

@@ -17,13 +17,10 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tracing::{Span, field, info_span};
 
 #[cfg(feature = "otlp")]
-pub use self::{
-    log::init_logging_with_traces,
-    traces::{Collector, Traces},
-};
+pub use self::traces::{Collector, Traces};
 use crate::random::Random;
 #[cfg(feature = "server")]
-pub use log::{LOG_VARIABLE, LogError, LogFormat, LogOptions, init_logging};
+pub use log::{LOG_VARIABLE, LogError, LogFormat, LogOptions, SpanLayer, init_logging};
 #[cfg(feature = "server")]
 pub use lossy::{LossyWriter, dropped_log_lines};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use doldam_namenode::NamenodeConfig;
 use doldam_runtime::access::Access;
-use doldam_runtime::http::{HttpPort, Https, Listeners, Mode, serve_gateway};
+use doldam_runtime::http::{Endpoints, HttpPort, Https, Listeners, Mode};
 use doldam_runtime::net::Listener;
 use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::BackgroundTasks;
@@ -52,6 +52,6 @@ pub(super) fn serve(
     let mode = if is_secured || identity.cluster().is_some() { Mode::Required } else { Mode::Open };
     let https = Https { identity: Some(identity), operator, mode: Box::new(move || mode) };
     let listeners = Listeners { http: Some(listener), metrics: None, https: Some(https) };
-    serve_gateway(listeners, pages(), s3.router(), IDLE_TIMEOUT, tasks);
+    Endpoints::new(pages(), None, None, tasks).serve_gateway(listeners, s3.router(), IDLE_TIMEOUT);
     Ok(())
 }

@@ -129,7 +129,8 @@ impl FakeGroup {
                 FakeMember { id, script: Arc::clone(&script), shared: Arc::clone(&shared) };
             let listener = net.bind(address).await.unwrap();
             drop(spawn_detached("fake member", async move {
-                grpc::serve(member, listener, Duration::ZERO, &BackgroundTasks::default()).await;
+                grpc::serve(member, None, listener, Duration::ZERO, &BackgroundTasks::default())
+                    .await;
             }));
         }
         Self { net, script, shared }

@@ -181,7 +181,7 @@ async fn listen(shared: &Arc<Shared>, admin: &FakeAdmin, net: &dyn Net, address:
     drop(spawn_detached("fake namenode", async move {
         // The server gets its own background tasks, which end with the runtime.
         let tasks = BackgroundTasks::default();
-        grpc::serve(served, listener, Duration::ZERO, &tasks).await;
+        grpc::serve(served, None, listener, Duration::ZERO, &tasks).await;
     }));
     address
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_runtime::http::{CONNECTIONS_MAX, Health, Pages, serve};
+use doldam_runtime::http::{CONNECTIONS_MAX, Endpoints, Health, Pages};
 use doldam_runtime::net::memory::MemoryNet;
 use doldam_runtime::net::{BoxStream, Net};
 use doldam_runtime::tasks::BackgroundTasks;
@@ -20,7 +20,8 @@ async fn start() -> (MemoryNet, BackgroundTasks) {
     let health = Box::new(|| Health::new(true));
     let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
     let (net, tasks) = (MemoryNet::default(), BackgroundTasks::default());
-    serve(net.bind(ADDRESS).await.unwrap(), pages, &tasks);
+    let listener = net.bind(ADDRESS).await.unwrap();
+    Endpoints::new(pages, None, None, &tasks).serve(listener.into(), None);
     (net, tasks)
 }
 

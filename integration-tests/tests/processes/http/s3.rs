@@ -11,7 +11,7 @@ use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, flip_bit, repli
 use doldam_integration_tests::cluster::fixture::Fixture;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_runtime::Seams;
-use doldam_runtime::http::{Health, Listeners, Pages, serve_gateway};
+use doldam_runtime::http::{Endpoints, Health, Listeners, Pages};
 use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_s3::{IDLE_TIMEOUT, Options, S3};
@@ -32,7 +32,7 @@ pub(super) async fn gateway(cluster: &Cluster) -> Server {
     let health = Box::new(|| Health::new(true));
     let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
     let listeners = Listeners { http: Some(listener), metrics: None, https: None };
-    serve_gateway(listeners, pages, s3.router(), IDLE_TIMEOUT, &tasks);
+    Endpoints::new(pages, None, None, &tasks).serve_gateway(listeners, s3.router(), IDLE_TIMEOUT);
     Server { address, tasks }
 }
 

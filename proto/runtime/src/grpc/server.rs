@@ -75,11 +75,12 @@ impl<S> Service for S where
 /// requests in progress. This function never fails. Errors from accepting a connection are logged.
 pub async fn serve(
     service: impl Service,
+    shared: Option<SharedPort>,
     listener: Box<dyn Listener>,
     grace: Duration,
     tasks: &BackgroundTasks,
 ) {
-    serve_bounded(service, listener, connections_max(), grace, tasks).await;
+    serve_bounded(service, shared, listener, connections_max(), grace, tasks).await;
 }
 
 /// A protocol that shares a port with gRPC.
@@ -112,47 +113,46 @@ pub struct Guarded {
     pub expelled: BoxFuture<'static, ()>,
 }
 
-/// Like [`serve`], but hands connections that use the protocol `other` to that handler, and passes the rest through
-/// `guard`. One connection limit covers both protocols.
-pub async fn serve_shared(
-    service: impl Service,
-    other: Arc<dyn OtherProtocol>,
-    guard: Arc<dyn PortGuard>,
-    listener: Box<dyn Listener>,
-    grace: Duration,
-    tasks: &BackgroundTasks,
-) {
-    let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max()));
-    while let Some(mut accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
-        let service = service.clone();
-        let other = Arc::clone(&other);
-        let stopping = stopping.clone();
-        let guard = Arc::clone(&guard);
-        tasks.spawn("connection", async move {
-            let first = tokio::select! {
-                biased;
-                first = accepted.incoming.first_byte() => first,
-                () = evicted_or_unused(&accepted.admitted) => return,
-                () = stopping.cancelled() => return,
-            };
-            let Accepted { incoming, peer, admitted } = accepted;
-            let Some(stream) = register(incoming) else { return };
-            if first.is_some_and(|byte| other.starts_with(byte)) {
-                return other.serve(stream, peer.0, admitted).await;
-            }
-            let guarded = tokio::select! {
-                biased;
-                guarded = guard.open(stream, first) => guarded,
-                () = admitted.evicted() => None,
-                () = stopping.cancelled() => None,
-            };
-            let Some(Guarded { stream, session, expelled }) = guarded else { return };
-            tokio::select! {
-                biased;
-                () = expelled => {}
-                () = serve_connection(service, stream, peer, admitted, session, grace, stopping) => {}
-            }
-        });
+/// What else a gRPC port serves, and how it protects its connections. One connection limit covers both protocols.
+#[derive(Clone)]
+pub struct SharedPort {
+    /// Receives the connections that use its protocol.
+    pub other: Arc<dyn OtherProtocol>,
+    /// Prepares all other connections.
+    pub guard: Arc<dyn PortGuard>,
+}
+
+impl SharedPort {
+    async fn serve(
+        self,
+        service: impl Service,
+        mut accepted: Accepted,
+        grace: Duration,
+        stopping: CancellationToken,
+    ) {
+        let first = tokio::select! {
+            biased;
+            first = accepted.incoming.first_byte() => first,
+            () = evicted_or_unused(&accepted.admitted) => return,
+            () = stopping.cancelled() => return,
+        };
+        let Accepted { incoming, peer, admitted } = accepted;
+        let Some(stream) = register(incoming) else { return };
+        if first.is_some_and(|byte| self.other.starts_with(byte)) {
+            return self.other.serve(stream, peer.0, admitted).await;
+        }
+        let guarded = tokio::select! {
+            biased;
+            guarded = self.guard.open(stream, first) => guarded,
+            () = admitted.evicted() => None,
+            () = stopping.cancelled() => None,
+        };
+        let Some(Guarded { stream, session, expelled }) = guarded else { return };
+        tokio::select! {
+            biased;
+            () = expelled => {}
+            () = serve_connection(service, stream, peer, admitted, session, grace, stopping) => {}
+        }
     }
 }
 
@@ -184,6 +184,7 @@ fn register(incoming: Box<dyn net::Incoming>) -> Option<BoxStream> {
 /// Like [`serve`], but with a limit of `connections_max` connections.
 async fn serve_bounded(
     service: impl Service,
+    shared: Option<SharedPort>,
     listener: Box<dyn Listener>,
     connections_max: usize,
     grace: Duration,
@@ -191,6 +192,13 @@ async fn serve_bounded(
 ) {
     let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max));
     while let Some(accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
+        if let Some(port) = shared.clone() {
+            tasks.spawn(
+                "connection",
+                port.serve(service.clone(), accepted, grace, stopping.clone()),
+            );
+            continue;
+        }
         let Some(stream) = register(accepted.incoming) else { continue };
         let served = serve_connection(
             service.clone(),

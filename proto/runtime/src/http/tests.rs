@@ -40,7 +40,8 @@ async fn metrics_health_and_front_page_are_served_until_the_server_stops() {
     };
     let (tasks, port) = (BackgroundTasks::default(), HeldPort::take());
     let address = port.address();
-    serve(RealNet.bind(&address).await.unwrap(), pages, &tasks);
+    let listener = RealNet.bind(&address).await.unwrap();
+    Endpoints::new(pages, None, None, &tasks).serve(listener.into(), None);
 
     let metrics = get(&address, "/metrics").await;
     assert!(metrics.starts_with("HTTP/1.1 200 OK"), "{metrics}");
@@ -83,7 +84,8 @@ async fn a_connection_with_an_incomplete_request_times_out() {
         page: None,
     };
     let (tasks, net) = (BackgroundTasks::default(), MemoryNet::default());
-    serve(net.bind("server:1").await.unwrap(), pages, &tasks);
+    let listener = net.bind("server:1").await.unwrap();
+    Endpoints::new(pages, None, None, &tasks).serve(listener.into(), None);
     let answer =
         tokio::time::timeout(2 * IDLE_TIMEOUT, ask(&net, "server:1", "GET / HTTP/1.1\r\n")).await;
     assert!(!answer.expect("it would wait for ever").contains("200 OK"));
@@ -95,7 +97,8 @@ async fn idle_connections_do_not_lock_out_a_monitor() {
     let health = Box::new(|| Health::new(true));
     let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
     let (tasks, net) = (BackgroundTasks::default(), MemoryNet::default());
-    serve(net.bind("server:1").await.unwrap(), pages, &tasks);
+    let listener = net.bind("server:1").await.unwrap();
+    Endpoints::new(pages, None, None, &tasks).serve(listener.into(), None);
     let mut silent = Vec::new();
     for _ in 0..CONNECTIONS_MAX + 10 {
         silent.push(net.connect("server:1").await.unwrap());

@@ -4,8 +4,10 @@ use std::fmt;
 use std::io;
 use std::str::FromStr;
 
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
+use tracing_subscriber::layer::{Layer, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Registry};
 
 use super::LossyWriter;
 use crate::printable::EscapedLog;
@@ -85,37 +87,19 @@ pub enum LogError {
     AlreadySet,
 }
 
+/// Records request spans for a trace collector, regardless of the log filter.
+pub type SpanLayer = Box<dyn Layer<Registry> + Send + Sync>;
+
 /// Starts logging to standard error. `overriding` is the value of [`LOG_VARIABLE`], which replaces the configured
 /// filter if it is set and not empty.
 ///
 /// # Errors
 /// Fails if the filter is invalid or logging is already initialized.
-pub fn init_logging(options: &LogOptions, overriding: Option<&str>) -> Result<(), LogError> {
-    let filter = overriding.filter(|text| !text.is_empty()).unwrap_or(&options.filter);
-    let filter = parse_filter(filter)?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(stderr)
-        .with_timer(SystemTime);
-    let set = match options.format {
-        LogFormat::Text => builder.with_ansi(false).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
-    };
-    set.map_err(|_| LogError::AlreadySet)
-}
-
-/// Like [`init_logging`], but also records request spans for a trace collector, regardless of the log filter.
-///
-/// # Errors
-/// Fails in the same cases as [`init_logging`].
-#[cfg(feature = "otlp")]
-pub fn init_logging_with_traces(
+pub fn init_logging(
     options: &LogOptions,
     overriding: Option<&str>,
-) -> Result<super::Traces, LogError> {
-    use tracing_subscriber::layer::{Layer, SubscriberExt};
-    use tracing_subscriber::util::SubscriberInitExt;
-
+    spans: Option<SpanLayer>,
+) -> Result<(), LogError> {
     let filter = overriding.filter(|text| !text.is_empty()).unwrap_or(&options.filter);
     let filter = parse_filter(filter)?;
     let lines = tracing_subscriber::fmt::layer().with_writer(stderr).with_timer(SystemTime);
@@ -123,10 +107,13 @@ pub fn init_logging_with_traces(
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    let (layer, traces) = super::traces::layer();
-    let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter)).with(layer);
-    subscriber.try_init().map_err(|_| LogError::AlreadySet)?;
-    Ok(traces)
+    let registry = tracing_subscriber::registry();
+    let set = match spans {
+        Some(spans) => registry.with(lines.with_filter(filter).and_then(spans)).try_init(),
+        // A global filter is cheaper than that of a layer.
+        None => registry.with(lines).with(filter).try_init(),
+    };
+    set.map_err(|_| LogError::AlreadySet)
 }
 
 /// Returns the log writer, which swallows write errors. The subscriber would report such an error with `eprintln!`,

@@ -51,6 +51,12 @@ pub struct Collector {
 }
 
 impl Traces {
+    /// Returns the layer for [`init_logging`](super::init_logging), and the spans that it will record.
+    pub fn new() -> (super::SpanLayer, Self) {
+        let (layer, traces) = layer();
+        (layer.boxed(), traces)
+    }
+
     /// Starts exporting spans to the collector at `endpoint`, such as `http://127.0.0.1:4317`, under the service name
     /// `service`. Must be called inside a Tokio runtime.
     ///
@@ -123,7 +129,7 @@ async fn send(
 }
 
 /// Returns the tracing layer that records request spans, and the queue that receives them when they finish.
-pub(super) fn layer<S>() -> (impl Layer<S>, Traces)
+fn layer<S>() -> (impl Layer<S>, Traces)
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {

@@ -69,7 +69,7 @@ impl TestServer {
         let tasks = BackgroundTasks::default();
         let connections = tasks.clone();
         tasks.spawn_critical("grpc", async move {
-            serve_bounded(routes, listener, connections_max, TIMEOUT, &connections).await;
+            serve_bounded(routes, None, listener, connections_max, TIMEOUT, &connections).await;
             Ok::<_, Infallible>(())
         });
         Self { net, address, tasks, produced }
