@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use doldam_proto::fault::Fault;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::{self, block_failure::Code};
 use doldam_runtime::connection::StreamError;
@@ -68,7 +69,6 @@ impl Streams {
 
 /// Why a block stream failed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent properties of one failure")]
 pub(crate) struct StreamFailure {
     /// The datanode at fault, if it is not the one that the client is connected to.
     pub(crate) node: Option<NodeId>,
@@ -76,8 +76,8 @@ pub(crate) struct StreamFailure {
     pub(crate) cause: String,
     /// Whether the datanode's replica is corrupt or missing, which should be reported to the namenode.
     pub(crate) bad_data: bool,
-    /// Whether the datanode reported that it has no replica of the block.
-    pub(crate) missing: bool,
+    /// The most specific code of the datanode that failed.
+    pub(crate) code: Code,
     /// Whether the datanode is completely unresponsive.
     pub(crate) stuck: bool,
     /// Whether the datanode or this process has reached a resource limit. The same request may succeed after a pause.
@@ -85,6 +85,11 @@ pub(crate) struct StreamFailure {
 }
 
 impl StreamFailure {
+    /// Returns the code and the description.
+    pub(crate) fn fault(&self) -> Fault {
+        Fault { code: self.code, text: self.cause.clone() }
+    }
+
     /// Returns a failure for a protocol violation by the datanode.
     fn protocol(cause: impl Into<String>) -> Self {
         Self { cause: cause.into(), ..Self::default() }
@@ -129,27 +134,27 @@ impl From<wire::BlockFailure> for StreamFailure {
             | Code::Busy
             | Code::Stopping
             | Code::Unauthorized
+            | Code::Inaccessible
+            | Code::DirectoryFailed
             | Code::Exists => false,
         };
         let node = (failure.node_id != 0).then_some(NodeId(failure.node_id));
-        // The message of a downstream failure starts with the code that the failed datanode gave.
-        let forwarded = failure
-            .message
-            .split_once(": ")
-            .filter(|(name, _)| code == Code::Downstream && Code::from_str_name(name).is_some());
-        let (name, cause) = forwarded.unwrap_or((code.as_str_name(), &failure.message));
-        let name = name.trim_start_matches("CODE_").to_lowercase();
-        let mut cause = cause.to_owned();
+        let origin = Some(failure.origin()).filter(|origin| *origin != Code::Unspecified);
+        let origin = origin.unwrap_or(code);
+        // A forwarded message starts with the code's name, which is appended below instead.
+        let prefix = format!("{}: ", origin.as_str_name());
+        let mut cause =
+            failure.message.strip_prefix(&prefix).unwrap_or(&failure.message).to_owned();
+        let name = origin.as_str_name().trim_start_matches("CODE_").to_lowercase();
         truncate(&mut cause);
         if cause.is_empty() {
             cause = name;
         } else {
             _ = write!(cause, " ({name})"); // Writing to a string cannot fail.
         }
-        let missing = code == Code::NotFound;
         // Retry only if the busy datanode has an id. One without an id has not registered, and may never do so.
         let busy = code == Code::Busy && node.is_some();
-        Self { node, cause, bad_data, missing, stuck: false, busy }
+        Self { node, cause, bad_data, code: origin, stuck: false, busy }
     }
 }
 

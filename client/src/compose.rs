@@ -249,7 +249,7 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
             Err(ClientError::Refused(refusal @ FsError::NoDatanodes { shortage: Some(_), .. }))
                 if !tried.is_empty() =>
             {
-                tried.push(NodeFailure { node: None, cause: refusal.to_string(), bad_data: false });
+                tried.push(NodeFailure::new(None, refusal.to_string(), false));
                 break;
             }
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if !tried.is_empty() => break,
@@ -336,9 +336,9 @@ async fn compose_on_all_targets(
             (Err(failure), _) => failure,
         };
         write.inner.choice.failed(node.id);
-        let StreamFailure { cause, bad_data, .. } = failure;
+        let cause = failure.fault();
         tracing::debug!(block = %block.id, %node, %cause, "a datanode failed to build a replica of a new block");
-        tried.push(NodeFailure { node: Some(node.clone()), cause, bad_data });
+        tried.push(NodeFailure::new(Some(node.clone()), cause, failure.bad_data));
     }
     made
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::error::{ErrorKind, PlacementRejection};
+use doldam_proto::fault::{Code, Fault};
 use doldam_proto::id::BlockId;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::path::PathError;
@@ -35,22 +36,26 @@ pub struct NodeFailure {
     pub cause: String,
     /// Whether the datanode sent corrupt data or reported its replica as bad, as opposed to not responding.
     pub bad_data: bool,
+    /// The code with which the datanode responded, or `Unspecified`.
+    pub code: Code,
 }
 
 impl NodeFailure {
-    /// Whether the datanode responded that it has no replica. The cause ends with the code of its response.
+    pub(crate) fn new(node: Option<NodeAddress>, fault: impl Into<Fault>, bad_data: bool) -> Self {
+        let Fault { code, text } = fault.into();
+        Self { node, cause: text, bad_data, code }
+    }
+
     fn is_lost(&self) -> bool {
-        self.bad_data && self.cause.trim_end_matches(')').ends_with("not_found")
+        self.bad_data && self.code == Code::NotFound
     }
 
-    /// Whether the datanode responded that it has no space.
     fn is_full(&self) -> bool {
-        self.cause.contains("(no_space)")
+        self.code == Code::NoSpace
     }
 
-    /// Whether the datanode responded that it cannot open its replica, for example for lack of permissions.
     fn is_inaccessible(&self) -> bool {
-        !self.bad_data && self.cause.contains(" is inaccessible: ")
+        self.code == Code::Inaccessible
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::convert::datanode::{Order, OrderKind, VerifyOrder};
+use doldam_proto::fault::Fault;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::wire;
 use doldam_runtime::clock::Uptime;
@@ -69,7 +70,7 @@ struct Ended {
     epoch: u64,
     order: u64,
     kind: &'static str,
-    result: Result<(), String>,
+    result: Result<(), Fault>,
 }
 
 /// The event loop that executes a datanode's commands.
@@ -153,7 +154,7 @@ impl Driver {
                 },
                 Some(Ended { epoch, order, kind, result }) = self.ended.recv() => {
                     if let Err(why) = &result {
-                        warn!(order, kind, why, "datanode command failed");
+                        warn!(order, kind, %why, "datanode command failed");
                     }
                     self.node.metrics.order(kind, result.is_ok());
                     self.stops.remove(&(epoch, order));
@@ -180,7 +181,7 @@ impl Driver {
                 let _permit = permits.acquire().await;
                 let derived =
                     derive(&node, order, &trace).instrument(request_span(&trace, "derive"));
-                Box::pin(derived).await.map_err(|failure| failure.to_string())
+                Box::pin(derived).await.map_err(|failure| failure.to_string().into())
             };
             let result = tokio::select! {
                 biased;
@@ -189,7 +190,7 @@ impl Driver {
                 result = within(timeout, deriving) => result,
             };
             if let Err(why) = &result {
-                warn!(order = id, kind = "derive", why, "datanode command failed");
+                warn!(order = id, kind = "derive", %why, "datanode command failed");
             }
             node.metrics.order("derive", result.is_ok());
             node.store.reports.answer(Answer { epoch, order: id, result });
@@ -220,10 +221,11 @@ impl Driver {
                 self.runtimes.spawn_on_next("repair copy", move || async move {
                     let copying = copy_replica(&node, copy, &trace)
                         .instrument(request_span(&trace, "repair copy"));
-                    let copying = async { copying.await.map_err(|failure| failure.to_string()) };
+                    let copying =
+                        async { copying.await.map_err(|failure| failure.to_string().into()) };
                     let copied = tokio::select! {
                         biased;
-                        () = stop.cancelled() => Err("cancelled by the namenode".to_owned()),
+                        () = stop.cancelled() => Err("cancelled by the namenode".into()),
                         copied = within(left, copying) => copied,
                     };
                     end.send(copied);
@@ -268,7 +270,7 @@ impl Driver {
         work: impl Future<Output = Result<(), StoreError>> + Send + 'static,
     ) {
         self.tasks.spawn(name, async move {
-            let done = async { work.await.map_err(|cause| with_causes(&cause)) };
+            let done = async { work.await.map_err(Fault::from) };
             end.send(within(left, done).await);
         });
     }
@@ -282,9 +284,9 @@ impl Driver {
         self.tasks.spawn(name, async move {
             // If the work panics, the `end` guard is dropped, which reports the panic as the command's result.
             match tokio::time::timeout(THREAD_TIME_MAX, run_blocking(work)).await {
-                Ok(Ok(result)) => end.send(result),
+                Ok(Ok(result)) => end.send(result.map_err(Fault::from)),
                 Ok(Err(_panicked)) => {}
-                Err(_elapsed) => end.send(Err("the disk is unresponsive".to_owned())),
+                Err(_elapsed) => end.send(Err("the disk is unresponsive".into())),
             }
         });
     }
@@ -297,7 +299,7 @@ struct End {
 }
 
 impl End {
-    fn send(mut self, result: Result<(), String>) {
+    fn send(mut self, result: Result<(), Fault>) {
         if let Some(ended) = &mut self.ended {
             ended.result = result;
         }
@@ -315,9 +317,9 @@ impl Drop for End {
 
 async fn within(
     left: Duration,
-    work: impl Future<Output = Result<(), String>>,
-) -> Result<(), String> {
-    let elapsed = |_| Err("timed out".to_owned());
+    work: impl Future<Output = Result<(), Fault>>,
+) -> Result<(), Fault> {
+    let elapsed = |_| Err("timed out".into());
     tokio::time::timeout(left, work).await.unwrap_or_else(elapsed)
 }
 

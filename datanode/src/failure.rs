@@ -4,6 +4,7 @@
 use std::fmt;
 
 use doldam_proto::convert::BadMessage;
+use doldam_proto::fault::Fault;
 use doldam_proto::limits::TEXT_BYTES_MAX;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
@@ -22,6 +23,8 @@ pub(crate) use wire::block_failure::Code;
 pub(crate) struct Failure {
     /// The error code.
     pub(crate) code: Code,
+    /// The most specific code of the datanode that failed, or `Unspecified` if it gave none.
+    origin: Code,
     /// A human-readable description.
     pub(crate) message: String,
     /// The node id and address of the datanode that failed, or `None` if it is this datanode.
@@ -31,13 +34,18 @@ pub(crate) struct Failure {
 impl Failure {
     /// Creates a failure that occurred on this datanode.
     pub(crate) fn here(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), elsewhere: None }
+        Self { code, origin: code, message: message.into(), elsewhere: None }
     }
 
     /// Creates a failure that is attributed to the next datanode of the pipeline.
     pub(crate) fn downstream(next: &NodeAddress, message: impl Into<String>) -> Self {
         let elsewhere = Some((next.id.0, next.address.clone()));
-        Self { code: Code::Downstream, message: message.into(), elsewhere }
+        Self {
+            code: Code::Downstream,
+            origin: Code::Unspecified,
+            message: message.into(),
+            elsewhere,
+        }
     }
 
     /// The connection to the next datanode could not be opened.
@@ -55,16 +63,22 @@ impl Failure {
             0 => (next.id.0, next.address.clone()),
             id => (id, shortened(failure.address.clone())),
         };
+        let origin = failure.origin();
         // A registered datanode that is busy has not failed: the client waits for it.
         if failure.code() == Code::Busy && failure.node_id != 0 {
-            return Self { code: Code::Busy, message: failure.message, elsewhere: Some(elsewhere) };
+            return Self {
+                code: Code::Busy,
+                origin,
+                message: failure.message,
+                elsewhere: Some(elsewhere),
+            };
         }
         let message = match failure.code() {
             // The message already includes the original error code.
             Code::Downstream => failure.message,
             code => format!("{}: {}", code.as_str_name(), failure.message),
         };
-        Self { code: Code::Downstream, message, elsewhere: Some(elsewhere) }
+        Self { code: Code::Downstream, origin, message, elsewhere: Some(elsewhere) }
     }
 
     /// Converts an error on the connection to the client.
@@ -80,7 +94,13 @@ impl Failure {
             .clone()
             .unwrap_or_else(|| (here.node_id().map_or(0, |id| id.0), here.address.clone()));
         let message = shortened(self.message.clone());
-        wire::BlockFailure { code: self.code as i32, message, node_id, address }
+        wire::BlockFailure {
+            code: self.code.into(),
+            origin: self.origin.into(),
+            message,
+            node_id,
+            address,
+        }
     }
 }
 
@@ -114,7 +134,19 @@ impl From<StoreError> for Failure {
             | StoreError::NoSpace { .. }
             | StoreError::Disk { .. } => Code::Disk,
         };
-        Self::here(code, with_causes(&error))
+        let origin = match error {
+            StoreError::Inaccessible { .. } => Code::Inaccessible,
+            StoreError::NoDirectory | StoreError::DirectoryFailed { .. } => Code::DirectoryFailed,
+            _ => code,
+        };
+        Self { origin, ..Self::here(code, with_causes(&error)) }
+    }
+}
+
+impl From<StoreError> for Fault {
+    fn from(error: StoreError) -> Self {
+        let Failure { origin, message, .. } = error.into();
+        Self { code: origin, text: message }
     }
 }
 
@@ -156,12 +188,13 @@ mod tests {
     fn a_failure_further_down_keeps_the_name_of_the_node_that_failed() {
         let at_three = wire::BlockFailure {
             code: Code::NoSpace as i32,
+            origin: Code::NoSpace as i32,
             message: "full".to_owned(),
             node_id: 3,
             address: "c:3".to_owned(),
         };
         let at_two = Failure::reported_by(&next(), at_three);
-        assert_eq!(at_two.code, Code::Downstream);
+        assert_eq!((at_two.code, at_two.origin), (Code::Downstream, Code::NoSpace));
         assert_eq!(at_two.message, "CODE_NO_SPACE: full");
         let here = Membership::new(NodeUuid([0; 16]), "a:1".to_owned());
         let at_one = Failure::reported_by(&next(), at_two.to_wire(&here));

@@ -11,6 +11,7 @@ pub mod convert;
 pub mod digest;
 pub mod erasure;
 pub mod error;
+pub mod fault;
 pub mod file;
 pub mod fingerprint;
 pub mod frame;

@@ -18,6 +18,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use doldam_proto::fault::Fault;
 use doldam_proto::id::NodeId;
 use doldam_proto::node::NodeAddress;
 
@@ -173,7 +174,7 @@ impl ReadPlan {
             None => LateStep::Hedge(node),
             Some(second) => {
                 if let Some(late) = self.current.replace(second) {
-                    self.record_failure(late, silence(silent_for), false);
+                    self.record_failure(late, silence(silent_for).into(), false);
                 }
                 LateStep::Replace(node)
             }
@@ -208,7 +209,7 @@ impl ReadPlan {
 
     /// Records that the replica `side` failed. `bad_data` means that it sent corrupt data or reported itself as bad. If
     /// the other replica of a hedged read has a request in flight, that replica becomes the current one.
-    pub(crate) fn failed(&mut self, side: Side, cause: String, bad_data: bool) {
+    pub(crate) fn failed(&mut self, side: Side, cause: Fault, bad_data: bool) {
         let failed = match side {
             Side::Current => std::mem::replace(&mut self.current, self.second.take()),
             Side::Second => self.second.take(),
@@ -218,14 +219,14 @@ impl ReadPlan {
         }
     }
 
-    fn record_failure(&mut self, Turn { node, progressed }: Turn, cause: String, bad_data: bool) {
+    fn record_failure(&mut self, Turn { node, progressed }: Turn, cause: Fault, bad_data: bool) {
         if bad_data {
             self.bad.insert(node.id);
         } else if progressed {
             self.line.push_back(node.clone());
         }
         self.failures.retain(|failure| failure.node.as_ref().is_none_or(|seen| seen.id != node.id));
-        self.failures.push(NodeFailure { node: Some(node), cause, bad_data });
+        self.failures.push(NodeFailure::new(Some(node), cause, bad_data));
     }
 
     /// Returns whether some datanode had a possibly transient failure and will be tried again.

@@ -37,6 +37,7 @@ use std::time::Duration;
 use doldam_proto::block::{AllocatedBlock, BlockBytes, BlockCommit};
 use doldam_proto::digest::file::file_digest;
 use doldam_proto::digest::{BlockDigest, ChainingValue, FileDigest};
+use doldam_proto::fault::Fault;
 use doldam_proto::id::NodeId;
 use doldam_runtime::clock::Uptime;
 
@@ -384,7 +385,7 @@ impl WritePipeline {
         now: Uptime,
         index: u32,
         node: Option<NodeId>,
-        cause: String,
+        cause: Fault,
         acknowledged: u64,
     ) {
         let finished = self.values.len();
@@ -409,7 +410,7 @@ impl WritePipeline {
             "all datanodes with the block failed, and the client no longer retains its first {kept_from} acknowledged \
              bytes (retained_bytes_max)"
         );
-        block.tried.push(NodeFailure { node: None, cause, bad_data: false });
+        block.tried.push(NodeFailure::new(None, cause, false));
         self.failed.push_back(index);
     }
 }

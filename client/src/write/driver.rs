@@ -380,14 +380,14 @@ impl WriteDriver {
             *watch.tracked.tree.lock() = Some(tree);
             let event = match outcome {
                 Ok(commit) => WriteEvent::Done { index, commit },
-                Err(SendFailure::Pipeline(StreamFailure { node, cause, busy: true, .. })) => {
-                    WriteEvent::Busy { index, node, cause, acknowledged }
+                Err(SendFailure::Pipeline(failure @ StreamFailure { node, busy: true, .. })) => {
+                    WriteEvent::Busy { index, node, cause: failure.fault(), acknowledged }
                 }
-                Err(SendFailure::Pipeline(StreamFailure { node, cause, stuck, .. })) => {
+                Err(SendFailure::Pipeline(failure @ StreamFailure { node, stuck, .. })) => {
                     if let Some(node) = node.filter(|_| stuck) {
                         inner.choice.stuck(node);
                     }
-                    WriteEvent::Failed { index, node, cause, acknowledged }
+                    WriteEvent::Failed { index, node, cause: failure.fault(), acknowledged }
                 }
                 Err(SendFailure::Stalled) => WriteEvent::Stalled { index, acknowledged },
                 Err(SendFailure::Gone { kept_from }) => WriteEvent::Gone { index, kept_from },

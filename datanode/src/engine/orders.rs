@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use doldam_proto::convert::datanode::{Order, OrderKind};
+use doldam_proto::fault::Fault;
 use doldam_proto::limits::RECOVERY_ORDERS_FROM;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
@@ -49,7 +50,7 @@ pub(crate) struct Answer {
     /// The command's id.
     pub(crate) order: u64,
     /// Success, or the reason why the command failed.
-    pub(crate) result: Result<(), String>,
+    pub(crate) result: Result<(), Fault>,
 }
 
 /// An action for the I/O layer to perform.
@@ -141,7 +142,7 @@ pub(crate) struct OrderBook {
     running: BTreeMap<(u64, u64), Lane>,
     /// The number of running commands in each lane.
     running_in: BTreeMap<Lane, usize>,
-    answered: BTreeMap<u64, Result<(), String>>,
+    answered: BTreeMap<u64, Result<(), Fault>>,
     answered_order: VecDeque<u64>,
     actions: Vec<Action>,
 }
@@ -179,7 +180,7 @@ impl OrderBook {
         for order in orders {
             if epoch != self.epoch {
                 let why = format!("command from epoch {epoch} received in epoch {}", self.epoch);
-                self.tell(order.id, Err(why));
+                self.tell(order.id, Err(why.into()));
             } else if let Some(result) = self.answered.get(&order.id).cloned() {
                 self.tell(order.id, result);
             } else if self.is_known(&order) {
@@ -189,7 +190,7 @@ impl OrderBook {
                 self.answer(order.id, Ok(()));
             } else if !self.has_room_for(&order) {
                 let why = format!("{} commands are already queued", WAITING_MAX.get());
-                self.answer(order.id, Err(why));
+                self.answer(order.id, Err(why.into()));
             } else {
                 let until = now.saturating_add(order.deadline);
                 self.waiting.push(order, until);
@@ -206,7 +207,7 @@ impl OrderBook {
     }
 
     /// Records the result of a command that was started in `epoch`.
-    pub(crate) fn finished(&mut self, epoch: u64, order: u64, result: Result<(), String>) {
+    pub(crate) fn finished(&mut self, epoch: u64, order: u64, result: Result<(), Fault>) {
         let Some(lane) = self.running.remove(&(epoch, order)) else { return };
         *self.running_in.entry(lane).or_default() -= 1;
         if epoch == self.epoch {
@@ -217,7 +218,7 @@ impl OrderBook {
     /// Fails overdue commands, starts queued commands within the limits, and returns the resulting actions.
     pub(crate) fn poll_actions(&mut self, now: Uptime) -> Vec<Action> {
         while let Some(order) = self.waiting.pop_overdue(now) {
-            self.answer(order.id, Err("timed out in the queue".to_owned()));
+            self.answer(order.id, Err("timed out in the queue".into()));
         }
         for lane in Lane::STARTED {
             while self.running_in(lane) < self.limit(lane)
@@ -252,7 +253,7 @@ impl OrderBook {
             || self.waiting.orders.contains_key(&(lane(&order.kind), order.id))
     }
 
-    fn answer(&mut self, order: u64, result: Result<(), String>) {
+    fn answer(&mut self, order: u64, result: Result<(), Fault>) {
         if self.answered_order.len() >= ANSWERS_MAX.get()
             && let Some(oldest) = self.answered_order.pop_front()
         {
@@ -263,7 +264,7 @@ impl OrderBook {
         self.tell(order, result);
     }
 
-    fn tell(&mut self, order: u64, result: Result<(), String>) {
+    fn tell(&mut self, order: u64, result: Result<(), Fault>) {
         self.actions.push(Action::Answer(Answer { epoch: self.epoch, order, result }));
     }
 

@@ -177,11 +177,8 @@ fn event(key: ReplicaKey, event: ReplicaEvent) -> wire::ReplicaEvent {
 
 fn result(answer: Answer) -> wire::OrderResult {
     let done = answer.result.is_ok();
-    wire::OrderResult {
-        order_id: answer.order,
-        done,
-        error: answer.result.err().unwrap_or_default(),
-    }
+    let fault = answer.result.err().unwrap_or_default();
+    wire::OrderResult { order_id: answer.order, done, error: fault.text, code: fault.code.into() }
 }
 
 #[cfg(test)]

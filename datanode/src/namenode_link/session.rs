@@ -198,7 +198,7 @@ impl Session<'_> {
                 Ok(order) => orders.push(order),
                 Err(bad) => {
                     warn!(order = id, %bad, "invalid datanode command");
-                    let (epoch, result) = (self.registration.epoch, Err(bad.to_string()));
+                    let (epoch, result) = (self.registration.epoch, Err(bad.to_string().into()));
                     self.node.store.reports.answer(Answer { epoch, order: id, result });
                 }
             }

@@ -141,6 +141,7 @@ pub(super) fn stream_message_seeds() -> Vec<Vec<u8>> {
     };
     let failure = BlockFailure {
         code: block_failure::Code::Downstream as i32,
+        origin: block_failure::Code::Unspecified as i32,
         message: "broken pipe".into(),
         node_id: 2,
         address: "b:8030".into(),

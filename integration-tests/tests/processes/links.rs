@@ -121,7 +121,7 @@ async fn fill_journal(client: &Client) {
     let mut change = EntryChange::default();
     change.modified_ms = Some(7);
     client.change_entry("/d/kept", change).await.unwrap();
-    let directory = client.create_dir("/small", Permissions::ROOT).await.unwrap().status;
+    let directory = client.create_dir("/small", Permissions::ROOT).await.unwrap();
     for number in 0..SMALL_FILES {
         client.write(format!("/small/{number}"), number.to_string()).await.unwrap();
     }

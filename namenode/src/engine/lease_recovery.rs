@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
+use doldam_proto::fault::Fault;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::wire::command::Change;
@@ -157,11 +158,7 @@ impl LeaseRecoveryPlanner {
             Event::Answered(node, order, OrderEnd::Unsent) => {
                 // An unreachable datanode is waited for. This one is only busy.
                 if cluster.node(*node).is_some_and(Node::has_stream) {
-                    self.note_error(
-                        *node,
-                        *order,
-                        "too many commands are waiting for it".to_owned(),
-                    );
+                    self.note_error(*node, *order, "too many commands are waiting for it".into());
                 }
                 self.failed(now, *node, *order);
             }
@@ -397,7 +394,7 @@ impl LeaseRecoveryPlanner {
         let Some(Phase::Finishing(finishing)) = self.phase(inode) else { return };
         let Finishing { what, flushed, agreed, stored, ordered, .. } = finishing;
         if stored.is_empty() {
-            let late = ordered.keys().map(|node| (*node, "it did not respond in time".to_owned()));
+            let late = ordered.keys().map(|node| (*node, "it did not respond in time".into()));
             let file = StuckFile {
                 errors: late.collect(),
                 ..StuckFile::held_by(what, agreed.nodes.clone())
@@ -441,7 +438,7 @@ impl LeaseRecoveryPlanner {
         self.forget(inode);
     }
 
-    fn note_error(&mut self, node: NodeId, order: u64, error: String) {
+    fn note_error(&mut self, node: NodeId, order: u64, error: Fault) {
         if let Some((_, attempt)) = self.attempt_of(node, order) {
             attempt.errors.insert(node, error);
         }

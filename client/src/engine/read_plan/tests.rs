@@ -17,7 +17,7 @@ fn nodes(ids: &[u32]) -> Vec<NodeAddress> {
 }
 
 fn failure(id: u32, bad_data: bool) -> NodeFailure {
-    NodeFailure { node: Some(node(id)), cause: "broke".into(), bad_data }
+    NodeFailure::new(Some(node(id)), "broke", bad_data)
 }
 
 fn plan(ids: &[u32]) -> ReadPlan {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use doldam_proto::block::{AllocatedBlock, BlockCommit};
+use doldam_proto::fault::Fault;
 use doldam_proto::id::NodeId;
 use doldam_proto::node::NodeAddress;
 use doldam_runtime::clock::Uptime;
@@ -256,7 +257,7 @@ impl Block {
         &mut self,
         now: Uptime,
         node: Option<NodeId>,
-        cause: String,
+        cause: Fault,
         acknowledged: u64,
     ) -> Option<NodeId> {
         self.ended(acknowledged);
@@ -274,7 +275,7 @@ impl Block {
         if self.holders.is_empty() && self.flushed == 0 {
             self.acknowledged = 0;
         }
-        self.tried.push(NodeFailure { node: blamed, cause, bad_data: false });
+        self.tried.push(NodeFailure::new(blamed, cause, false));
         self.stage = Stage::Waiting { stalled: false };
         id
     }

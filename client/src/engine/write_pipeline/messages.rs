@@ -1,6 +1,7 @@
 //! The events that the write driver reports to the state machine, and the actions that it receives in return.
 
 use doldam_proto::block::{AllocatedBlock, BlockCommit};
+use doldam_proto::fault::Fault;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 
 use crate::error::NodeFailure;
@@ -76,9 +77,9 @@ pub(crate) enum WriteEvent {
     /// The pipeline of a block failed at `node`, or at its first datanode if `node` is `None`. `acknowledged` is the
     /// number of bytes that the whole pipeline had acknowledged. For a resumed block, it is at least the length at
     /// which the pipeline resumed.
-    Failed { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
+    Failed { index: u32, node: Option<NodeId>, cause: Fault, acknowledged: u64 },
     /// Like [`Failed`](Self::Failed), but `node` is only busy.
-    Busy { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
+    Busy { index: u32, node: Option<NodeId>, cause: Fault, acknowledged: u64 },
     /// The pipeline was closed without a failure, because the source had nothing to send for too long or
     /// [`WriteAction::Leave`] requested it. All sent bytes were acknowledged.
     Stalled { index: u32, acknowledged: u64 },

@@ -177,7 +177,7 @@ impl Model {
             // The datanodes upstream of the failed one may have more bytes than were acknowledged.
             self.replicas.insert((id, targets[0]), (generation, available.max(acknowledged)));
             let node = (step.is_multiple_of(2)).then_some(some_target);
-            let cause = "broke".to_owned();
+            let cause = "broke".into();
             self.pipes.remove(&index);
             self.handle(if step.is_multiple_of(5) {
                 WriteEvent::Busy { index, node, cause, acknowledged }

@@ -29,7 +29,7 @@ fn ids(nodes: &[u32]) -> Vec<NodeId> {
 }
 
 pub(super) fn broke(node: u32, acknowledged: u64) -> WriteEvent {
-    let (node, cause) = (Some(NodeId(node)), "broke".to_owned());
+    let (node, cause) = (Some(NodeId(node)), "broke".into());
     WriteEvent::Failed { index: 0, node, cause, acknowledged }
 }
 
@@ -386,7 +386,7 @@ fn an_append_that_loses_its_datanodes_rolls_back_to_the_original_length() {
     let mut pipeline = appended();
     after(&mut pipeline, [WriteEvent::Available { started: 2, whole: 1, filled: 150 }]);
     for (node, survivors) in [(1, &[2][..]), (2, &[])] {
-        let (node, cause) = (Some(NodeId(node)), "broke".to_owned());
+        let (node, cause) = (Some(NodeId(node)), "broke".into());
         let broke = WriteEvent::Failed { index: 1, node, cause, acknowledged: 100 };
         let found = after(&mut pipeline, [broke]);
         let [WriteAction::Recover(recovery)] = &found[..] else { panic!("{found:?}") };
@@ -426,7 +426,7 @@ fn late_events_of_a_block_that_waits_change_nothing() {
 }
 
 fn busy(node: u32, acknowledged: u64) -> WriteEvent {
-    let (node, cause) = (Some(NodeId(node)), "busy".to_owned());
+    let (node, cause) = (Some(NodeId(node)), "busy".into());
     WriteEvent::Busy { index: 0, node, cause, acknowledged }
 }
 

@@ -81,7 +81,7 @@ pub(super) fn failed(index: u32, node: Option<u32>) -> WriteEvent {
 }
 
 pub(super) fn failure(id: u32) -> NodeFailure {
-    NodeFailure { node: Some(node(id)), cause: "broke".into(), bad_data: false }
+    NodeFailure::new(Some(node(id)), "broke", false)
 }
 
 pub(super) fn send(index: u32, id: u64, nodes: &[u32]) -> WriteAction {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use doldam_proto::block::LocatedBlock;
+use doldam_proto::fault::Code;
 use doldam_proto::node::NodeAddress;
 
 use super::BlockReader;
@@ -128,7 +129,7 @@ impl BlockReader {
     async fn lost(&mut self, asked: &mut PendingReads, side: Side, mut failure: StreamFailure) {
         // A missing replica is not corruption while the file is being written, because its last block moves between
         // datanodes.
-        failure.bad_data &= !(failure.missing && self.file.status.being_written);
+        failure.bad_data &= !(failure.code == Code::NotFound && self.file.status.being_written);
         let second = asked.second.take();
         match side {
             Side::Current => asked.current = second,
@@ -140,7 +141,7 @@ impl BlockReader {
             self.file.note_failover();
         }
         self.failed_over |= asked.current.is_none();
-        self.plan.failed(side, failure.cause.clone(), failure.bad_data);
+        self.plan.failed(side, failure.fault(), failure.bad_data);
         if let Some(node) = node {
             self.file.note_failure(&self.source, &node, &failure).await;
         }
@@ -171,7 +172,7 @@ impl BlockReader {
             LateStep::Leave => {
                 asked.current = None;
                 self.failed_over = true;
-                self.plan.failed(Side::Current, silence(late_after), false);
+                self.plan.failed(Side::Current, silence(late_after).into(), false);
             }
         }
     }

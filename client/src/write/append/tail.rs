@@ -76,7 +76,7 @@ pub(super) async fn read_tail(
             }
             Err(failure) => {
                 report(write, &before, &node, &failure).await;
-                plan.failed(Side::Current, failure.cause, failure.bad_data);
+                plan.failed(Side::Current, failure.fault(), failure.bad_data);
             }
         }
     }

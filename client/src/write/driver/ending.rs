@@ -15,7 +15,7 @@ impl OpenWrite {
         }
         let cause =
             format!("the minimum replication is {min}, but the block can reach only {replicas}");
-        let tried = vec![NodeFailure { node: None, cause, bad_data: false }];
+        let tried = vec![NodeFailure::new(None, cause, false)];
         Err(ClientError::BlockUnwritable { path: self.path.to_string(), index, tried })
     }
 

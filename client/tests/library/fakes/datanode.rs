@@ -231,7 +231,13 @@ async fn serve(shared: &Shared, mut connection: BlockConnection) -> Result<(), S
 pub(crate) fn failure(shared: &Shared, code: Code, node: u32) -> wire::BlockFailure {
     let node_id = if node == 0 { shared.id.0 } else { node };
     let message = "as the test wants it".to_owned();
-    wire::BlockFailure { code: code as i32, message, node_id, address: String::new() }
+    wire::BlockFailure {
+        code: code as i32,
+        origin: code as i32,
+        message,
+        node_id,
+        address: String::new(),
+    }
 }
 
 pub(crate) async fn respond(

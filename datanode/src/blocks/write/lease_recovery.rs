@@ -142,11 +142,7 @@ impl BlockStore {
     /// every unfinished copy of the block.
     pub(super) fn check_all_known(&self, key: ReplicaKey) -> Result<(), StoreError> {
         if let Some(volume) = self.disks.volumes().iter().find(|volume| volume.has_failed()) {
-            return Err(StoreError::Disk {
-                path: volume.layout().root().to_owned(),
-                during: "looking for a block in a data directory that failed",
-                source: std::io::ErrorKind::NotFound.into(),
-            });
+            return Err(StoreError::DirectoryFailed { path: volume.layout().root().to_owned() });
         }
         match self.map.lock().open.unloadable(key.block) {
             Some(path) => Err(StoreError::Disk {

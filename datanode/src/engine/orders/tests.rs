@@ -96,7 +96,7 @@ fn a_duplicate_command_gets_the_same_result_without_running_again() {
     assert_eq!(book.poll_actions(at(0)), [start(1, 10)]);
     book.received(at(1), 7, vec![drop_order(1)]);
     assert_eq!(book.poll_actions(at(1)), []);
-    book.finished(7, 1, Err("no".to_owned()));
+    book.finished(7, 1, Err("no".into()));
     assert_eq!(book.poll_actions(at(2)), [refused(1, "no")]);
     book.received(at(3), 7, vec![drop_order(1)]);
     assert_eq!(book.poll_actions(at(3)), [refused(1, "no")]);
@@ -136,7 +136,7 @@ fn a_numerically_lower_epoch_fences_the_previous_one() {
     book.received(at(0), 7, vec![drop_order(1)]);
     book.registered(3);
     book.received(at(0), 7, vec![drop_order(2)]);
-    let result = Err("command from epoch 7 received in epoch 3".to_owned());
+    let result = Err("command from epoch 7 received in epoch 3".into());
     assert_eq!(book.poll_actions(at(0)), [Action::Answer(Answer { epoch: 3, order: 2, result })]);
     assert_eq!(book.len(), 0);
 }
@@ -195,7 +195,7 @@ fn a_cancelled_copy_is_dequeued_or_stopped_and_frees_its_slot() {
     book.received(at(1), 7, vec![cancel_order(5, 3), cancel_order(6, 1)]);
     let stop = Action::Stop { epoch: 7, order: 1 };
     assert_eq!(book.poll_actions(at(1)), [done(5), stop, done(6)]);
-    book.finished(7, 1, Err("cancelled".to_owned()));
+    book.finished(7, 1, Err("cancelled".into()));
     assert_eq!(book.poll_actions(at(2)), [refused(1, "cancelled"), started(4)]);
     assert_eq!(book.len(), 2);
 }

@@ -395,7 +395,7 @@ impl Datanodes {
             }
             other => return Err(format!("an unexpected command: {other:?}").into()),
         };
-        let result = OrderResult { order_id: order.order_id, done, error: String::new() };
+        let result = OrderResult { order_id: order.order_id, done, ..OrderResult::default() };
         state.disk(node).pending.results.push(result);
         Ok(())
     }

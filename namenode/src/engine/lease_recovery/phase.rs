@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use doldam_proto::fault::Fault;
 use doldam_proto::id::NodeId;
 use doldam_proto::wire::CatchUpCommand;
 
@@ -16,7 +17,7 @@ use crate::engine::namespace::view::{DeferredBlock, Recovering};
 pub(super) struct Attempt {
     pub(super) phase: Phase,
     /// The errors of the datanodes whose command failed.
-    pub(super) errors: BTreeMap<NodeId, String>,
+    pub(super) errors: BTreeMap<NodeId, Fault>,
 }
 
 /// The current phase of an attempt.

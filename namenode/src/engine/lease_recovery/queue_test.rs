@@ -1,5 +1,7 @@
 //! Tests that stuck files never keep others from being recovered, and that their causes are reported.
 
+use doldam_proto::fault::{Code, Fault};
+
 use std::time::Duration;
 
 use doldam_proto::id::{InodeId, NodeId};
@@ -97,7 +99,8 @@ fn full_disks_are_named_once_and_the_file_is_closed_when_they_have_space() {
         world.pass(RETRY_AFTER);
         world.arrive(0);
         world.arrive(0);
-        let errors = [format!("{attempt}: No space left on device"), "I/O error".to_owned()];
+        let errors =
+            [Fault { code: Code::NoSpace, text: format!("attempt {attempt}") }, "I/O error".into()];
         for ((node, order), error) in std::mem::take(&mut world.orders).into_iter().zip(errors) {
             world.report(node, RecoveryReport::Failure(order.order_id, error));
             world.event(&Event::Answered(node, order.order_id, OrderEnd::Failed));

@@ -1,6 +1,7 @@
 //! What a datanode reports about its replica during lease recovery.
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
+use doldam_proto::fault::Fault;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation};
 use doldam_runtime::planted::{Safeguard, is_off};
@@ -14,7 +15,7 @@ pub enum RecoveryReport {
     /// The response to a block recovery command.
     Replica(RecoveredReplica),
     /// The id and the error of a command that failed.
-    Failure(u64, String),
+    Failure(u64, Fault),
     /// An unfinished replica that has no writer.
     Unfinished(ReplicaId),
 }

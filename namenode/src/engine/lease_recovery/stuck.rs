@@ -2,18 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use doldam_proto::fault::{Code, Fault};
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::Recovering;
-
-/// Parts of the errors with which datanodes of all releases, and their operating systems, report a full disk.
-const FULL_DISK_ERRORS: [&str; 4] =
-    ["free space", "no free inodes", "no space left", "quota exceeded"];
-
-/// Parts of the errors with which they report a data directory that has failed.
-const FAILED_DISK_ERRORS: [&str; 3] =
-    ["directory that failed", "folder that failed", " has failed"];
 
 /// A file whose last lease recovery attempt has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +25,7 @@ pub struct StuckFile {
     /// The file's replication factor.
     pub(super) wanted: usize,
     /// The errors of the datanodes whose command failed.
-    pub(super) errors: BTreeMap<NodeId, String>,
+    pub(super) errors: BTreeMap<NodeId, Fault>,
     /// Whether recovery continues without the missing datanodes after a while.
     pub(super) gives_up: bool,
 }
@@ -79,7 +72,7 @@ impl StuckFile {
 
     /// Returns the number of live datanodes that may have the visible bytes, if it is below the replication factor.
     pub fn too_few_replicas(&self, cluster: &Cluster) -> Option<usize> {
-        let works = |node: &NodeId| !self.errors.get(node).is_some_and(|it| is_failed_disk(it));
+        let works = |node: &NodeId| !self.errors.get(node).is_some_and(is_failed_disk);
         let live = self.holders.iter().filter(|it| cluster.standing(**it).is_live() && works(it));
         let live = live.count();
         (live < self.wanted).then_some(live)
@@ -134,13 +127,12 @@ impl StuckFile {
     }
 }
 
-fn is_full_disk(error: &str) -> bool {
-    let error = error.to_lowercase();
-    FULL_DISK_ERRORS.iter().any(|part| error.contains(part))
+fn is_full_disk(error: &Fault) -> bool {
+    error.code == Code::NoSpace
 }
 
-fn is_failed_disk(error: &str) -> bool {
-    FAILED_DISK_ERRORS.iter().any(|part| error.contains(part))
+fn is_failed_disk(error: &Fault) -> bool {
+    error.code == Code::DirectoryFailed
 }
 
 #[cfg(test)]
@@ -149,17 +141,17 @@ mod tests {
 
     #[test]
     fn a_block_is_missing_unless_a_working_disk_may_have_its_flushed_bytes() {
-        let failing = |node, error: &str| StuckFile {
+        let failing = |node, code| StuckFile {
             inode: InodeId(2),
             block: BlockId(1),
             missing: vec![NodeId(1)],
             nodes: vec![NodeId(1), NodeId(2)],
             holders: vec![NodeId(1)],
             wanted: 2,
-            errors: BTreeMap::from([(NodeId(node), error.to_owned())]),
+            errors: BTreeMap::from([(NodeId(node), Fault { code, text: String::new() })]),
             gives_up: false,
         };
-        assert!(failing(2, "I/O error").is_missing() && !failing(1, "I/O error").is_missing());
-        assert!(failing(1, "looking for a block in a data directory that failed").is_missing());
+        assert!(failing(2, Code::Disk).is_missing() && !failing(1, Code::Disk).is_missing());
+        assert!(failing(1, Code::DirectoryFailed).is_missing());
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use doldam_proto::convert::BadMessage;
 use doldam_proto::convert::types::short_text;
 use doldam_proto::digest::{ChainingValue, FileDigest, VALUE_BYTES};
+use doldam_proto::fault::Fault;
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId, bucket_of};
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::limits::{
@@ -84,7 +85,11 @@ pub(in crate::rpc) fn check(
     }
     for result in message.results {
         if !result.done && result.order_id >= RECOVERY_ORDERS_FROM {
-            recovery.push(RecoveryReport::Failure(result.order_id, result.error.clone()));
+            let fault = Fault {
+                code: result.code.try_into().unwrap_or_default(),
+                text: result.error.clone(),
+            };
+            recovery.push(RecoveryReport::Failure(result.order_id, fault));
         }
         events.push(order_result(node, result)?);
     }

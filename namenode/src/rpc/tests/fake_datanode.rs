@@ -296,7 +296,7 @@ impl FakeDatanode {
         assert!(matches!(order.kind, Some(Kind::Verify(_))), "{order:?}");
         let mut message = self.message();
         let (order_id, error) = (order.order_id, String::new());
-        message.results.push(wire::OrderResult { order_id, done: true, error });
+        message.results.push(wire::OrderResult { order_id, done: true, error, code: 0 });
         self.send(message).await;
     }
 

@@ -211,8 +211,12 @@ impl ClientService for Shared {
             let request = &call.request[..];
             match call.method() {
                 wire::BatchedMethod::Locate => batched(self.locate(unbatched(request)).await),
-                wire::BatchedMethod::Create => batched(self.create(unbatched(request)).await),
-                wire::BatchedMethod::Complete => batched(self.complete(unbatched(request)).await),
+                wire::BatchedMethod::Create => {
+                    batched(ClientService::create(self, unbatched(request)).await)
+                }
+                wire::BatchedMethod::Complete => {
+                    batched(ClientService::complete(self, unbatched(request)).await)
+                }
                 wire::BatchedMethod::Mkdir => batched(self.mkdir(unbatched(request)).await),
                 wire::BatchedMethod::Unspecified => panic!("a batched call without a method"),
             }
