@@ -225,9 +225,8 @@ fn outcome(
     failure: Option<TaskFailure>,
     stopped: Result<(), CommandError>,
 ) -> CommandResult {
-    // An error that mentions `--join` means that the namenode must leave its group. Restarting it would not help, so
-    // print the error's own next step.
-    let leaves = failure.as_ref().filter(|failure| failure.cause.contains("--join"));
+    // Restarting does not help a namenode that must leave its group, so print the error's own next step.
+    let leaves = failure.as_ref().filter(|failure| group_error(failure).is_some());
     if let Some((cause, next_step)) = leaves.and_then(|failure| split_next_step(&failure.cause)) {
         return Err(CommandError::Server { what: cause.to_owned(), next_step, source: None });
     }
@@ -318,12 +317,14 @@ fn split_next_step(text: &str) -> Option<(&str, String)> {
 
 /// Whether a namenode stopped because it is no longer a member of its group.
 pub(crate) fn is_removal(failure: &TaskFailure) -> bool {
-    // Compare messages, because a `TaskFailure` keeps only the text of its error.
-    let dir = PathBuf::new;
-    [GroupError::Removed { dir: dir() }, GroupError::Retired { dir: dir() }].iter().any(|error| {
-        split_next_step(&error.to_string())
-            .is_some_and(|(cause, _)| failure.cause.starts_with(cause))
-    })
+    matches!(group_error(failure), Some(GroupError::Removed { .. } | GroupError::Retired { .. }))
+}
+
+fn group_error(failure: &TaskFailure) -> Option<&GroupError> {
+    match failure.error.as_deref()?.downcast_ref()? {
+        NamenodeError::Group(error) => Some(error),
+        _ => None,
+    }
 }
 
 /// Returns the first I/O error in the chain of causes.
@@ -355,7 +356,7 @@ mod tests {
 
     #[test]
     fn only_a_clean_stop_after_a_signal_succeeds() {
-        let failure = || Some(TaskFailure { name: "journal".into(), cause: "disk full".into() });
+        let failure = || Some(TaskFailure::new("journal", "disk full"));
         let late = || Err(CommandError::request("too late", "wait"));
         assert_eq!(outcome("web", true, None, Ok(())).unwrap(), ExitCode::Done);
         for (is_signalled, failure, stopped, text) in [
@@ -377,8 +378,7 @@ mod tests {
         assert!(error.one_line().ends_with("address from a:1"), "{}", error.one_line());
         assert_eq!(error.next_step(), "pass --advertise HOST:PORT");
 
-        let failure =
-            |error: GroupError| TaskFailure { name: "namenode".into(), cause: error.to_string() };
+        let failure = |error: GroupError| TaskFailure::of("namenode", NamenodeError::from(error));
         let removed = failure(GroupError::Removed { dir: "nn".into() });
         assert!(is_removal(&removed));
         assert!(!is_removal(&failure(GroupError::Wiped { dir: "nn".into(), peer: "a:1".into() })));

@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
-use doldam_proto::error::{ErrorKind, PlacementRejection};
+use doldam_proto::error::{Cause, ErrorKind, Obstacle, PlacementRejection};
 use doldam_proto::fault::{Code, Fault};
 use doldam_proto::id::BlockId;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::path::PathError;
+use doldam_runtime::security::BadCertificate;
+use tonic::Status;
+
+use crate::metadata::cause_of;
 
 /// The suggested next step when a namenode group has no leader.
 const RESTORE_QUORUM: &str =
@@ -25,6 +29,28 @@ pub struct NamenodeFailure {
     pub address: String,
     /// A human-readable description of the most recent failures.
     pub cause: String,
+    /// Whether the namenode responded that it cannot reach a quorum.
+    pub lacks_quorum: bool,
+    /// Whether this client rejected the namenode's certificate.
+    pub has_bad_certificate: bool,
+}
+
+impl NamenodeFailure {
+    /// Describes a call to `address` that failed with `status`.
+    pub(crate) fn of(address: &str, status: &Status) -> Self {
+        Self {
+            address: address.to_owned(),
+            cause: cause_of(status),
+            lacks_quorum: FsError::from_status(status)
+                .is_some_and(|refusal| is_leaderless(&refusal)),
+            has_bad_certificate: BadCertificate::is_cause_of(status),
+        }
+    }
+}
+
+/// Returns whether a namenode refused a call because its group has no leader.
+pub(crate) fn is_leaderless(refusal: &FsError) -> bool {
+    matches!(refusal, FsError::NotLeader { leader } if leader.is_empty())
 }
 
 /// A failed attempt to read or write a block at a datanode.
@@ -119,6 +145,14 @@ pub enum ClientError {
     Unauthenticated {
         /// The namenode's reason.
         why: String,
+        /// The cause, if programs can act on it.
+        cause: Option<Cause>,
+    },
+    /// The call timed out while it waited for a file's lease recovery, which continues.
+    #[error("lease recovery is {why}")]
+    RecoveryPending {
+        /// What the recovery waits for.
+        why: String,
     },
     /// A server's response violated the protocol.
     #[error("{peer} violated the protocol: {what}")]
@@ -199,6 +233,12 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Converts a status with the code `Unauthenticated`.
+    pub(crate) fn unauthenticated(status: &Status) -> Self {
+        let cause = FsError::from_status(status).and_then(|refusal| refusal.cause());
+        Self::Unauthenticated { why: status.message().to_owned(), cause }
+    }
+
     /// Classifies the error. [`ErrorKind::Request`] means that the request is at fault and retrying is useless. The
     /// other kinds point to the state of the cluster.
     pub fn kind(&self) -> ErrorKind {
@@ -209,9 +249,10 @@ impl ClientError {
             | Self::LocalExists { .. }
             | Self::Local { .. } => ErrorKind::Request,
             Self::SourceChanged { .. } => ErrorKind::Stale,
-            Self::Unreachable { .. } | Self::BlockUnwritable { .. } | Self::Stopped { .. } => {
-                ErrorKind::Unavailable
-            }
+            Self::Unreachable { .. }
+            | Self::BlockUnwritable { .. }
+            | Self::RecoveryPending { .. }
+            | Self::Stopped { .. } => ErrorKind::Unavailable,
             Self::BlockUnreadable { tried, .. } => {
                 let all_bad = !tried.is_empty() && tried.iter().all(|failure| failure.bad_data);
                 if all_bad { ErrorKind::Damaged } else { ErrorKind::Unavailable }
@@ -227,7 +268,10 @@ impl ClientError {
     pub fn next_step(&self) -> Option<String> {
         match self {
             Self::Refused(refusal) => refusal_next_step(refusal),
-            Self::Unauthenticated { why } if why.contains("Kerberos") && why.contains("expired") => {
+            Self::RecoveryPending { .. } => Some(
+                "the recovery continues in the background; `doldam admin repair` shows what it waits for".to_owned(),
+            ),
+            Self::Unauthenticated { cause: Some(Cause::KerberosLoginEnded), .. } => {
                 Some("run `kinit`, and fetch a new credentials file as in docs/kerberos.md".to_owned())
             }
             Self::Unauthenticated { .. } => Some(
@@ -236,7 +280,7 @@ impl ClientError {
                     .to_owned(),
             ),
             Self::Unreachable { tried, .. } if lacks_quorum(tried) => Some(RESTORE_QUORUM.to_owned()),
-            Self::Unreachable { tried, .. } if tried.iter().any(|it| it.cause.contains("the server's certificate")) => {
+            Self::Unreachable { tried, .. } if tried.iter().any(|failure| failure.has_bad_certificate) => {
                 Some("check the address, and ask an administrator for a current credentials file".to_owned())
             }
             Self::Unreachable { tried, .. } => {
@@ -315,7 +359,7 @@ impl ClientError {
     pub fn is_out_of_space(&self) -> bool {
         match self {
             Self::Refused(FsError::NoDatanodes { refusals, .. }) => {
-                refusals.iter().any(|refusal| refusal.reason.contains("full"))
+                refusals.iter().any(|refusal| refusal.obstacles.contains(&Obstacle::Full))
             }
             Self::BlockUnwritable { tried, .. } => tried.iter().any(NodeFailure::is_full),
             Self::Earlier(cause) => cause.is_out_of_space(),
@@ -397,7 +441,7 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
             "the change may have been applied; check the result before you try again".to_owned()
         }
         FsError::NamesQuotaExceeded { path, .. } | FsError::SpaceQuotaExceeded { path, .. }
-            if path.starts_with("user ") =>
+            if !path.starts_with('/') =>
         {
             format!(
                 "as {path}, delete files and snapshots, run `doldam trash empty`, and check `doldam uploads ls` for \
@@ -412,9 +456,6 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         }
         FsError::NoDatanodes { refusals, .. } => placement_next_step(refusals).to_owned(),
         FsError::NotLeader { leader } if leader.is_empty() => RESTORE_QUORUM.to_owned(),
-        FsError::Unavailable { .. } if refusal.awaits_recovery() => {
-            "the recovery continues in the background; `doldam admin repair` shows what it waits for".to_owned()
-        }
         FsError::NotLeader { .. } | FsError::Unavailable { .. } => {
             "try again shortly".to_owned()
         }
@@ -441,9 +482,9 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
 
 /// Returns the next step after no datanode accepted a block. It mentions free space only if a datanode is full.
 fn placement_next_step(refusals: &[PlacementRejection]) -> &'static str {
-    let is_named = |cause: &str| refusals.iter().any(|refusal| refusal.reason.contains(cause));
-    let is_offline = is_named("dead") || is_named("suspect");
-    match (is_named("full"), is_named("disk failure")) {
+    let is_named = |obstacle| refusals.iter().any(|refusal| refusal.obstacles.contains(&obstacle));
+    let is_offline = is_named(Obstacle::Offline);
+    match (is_named(Obstacle::Full), is_named(Obstacle::DiskFailed)) {
         (true, true) => {
             "run `doldam admin disk ls`, then mount or replace the failed disks, or free space on the full ones"
         }
@@ -456,10 +497,10 @@ fn placement_next_step(refusals: &[PlacementRejection]) -> &'static str {
         (false, true) => {
             "run `doldam admin disk ls`, mount or replace the failed disks, and restart their datanodes"
         }
-        (false, false) if is_named("inaccessible") && !is_offline => {
+        (false, false) if is_named(Obstacle::BadReplica) && !is_offline => {
             "run `doldam fsck` on the file: it shows why its last block has no usable replica"
         }
-        (false, false) if is_named("excluded") && !is_offline => {
+        (false, false) if is_named(Obstacle::Excluded) && !is_offline => {
             "check the logs of the excluded datanodes, and their state in `doldam admin report`"
         }
         (false, false) => {
@@ -470,8 +511,7 @@ fn placement_next_step(refusals: &[PlacementRejection]) -> &'static str {
 
 /// Returns whether any of the namenodes that were tried reported that it cannot reach a quorum.
 fn lacks_quorum(tried: &[NamenodeFailure]) -> bool {
-    let no_quorum = FsError::NotLeader { leader: String::new() }.to_string();
-    tried.iter().any(|failure| failure.cause.contains(&no_quorum))
+    tried.iter().any(|failure| failure.lacks_quorum)
 }
 
 /// Returns the text to append to an error message if `operation` may have been applied although no response arrived,

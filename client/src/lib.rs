@@ -115,7 +115,7 @@ pub use doldam_proto::FsError;
 pub use doldam_proto::acl::{Acl, AclChange, AclEntry, AclKind, AclScope, BadAcl};
 pub use doldam_proto::digest::FileDigest;
 pub use doldam_proto::erasure::Scheme;
-pub use doldam_proto::error::ErrorKind;
+pub use doldam_proto::error::{Cause, ErrorKind};
 pub use doldam_proto::file::{DirectoryPolicy, DirectoryTotals, Durability, FileKind, FileStatus};
 pub use doldam_proto::id::{BlockId, ClusterId, Generation, InodeId, NodeId};
 pub use doldam_proto::node::{NodeAddress, NodeState};

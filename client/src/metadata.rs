@@ -44,6 +44,7 @@ use doldam_proto::block::BlockBytes;
 use doldam_proto::group::{EPOCH_KEY, MEMBERSHIP_KEY};
 use doldam_proto::id::ClusterId;
 use doldam_proto::limits::PROTOCOL_VERSION;
+use doldam_proto::limits::is_unsupported_version;
 use doldam_proto::node::{Locality, NodeAddress};
 use doldam_proto::security::{ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey};
 use doldam_proto::wire;
@@ -64,9 +65,6 @@ use method::Method;
 use requests::RequestIds;
 pub(crate) use retry::cause_of;
 use retry::{Attempt, Retry};
-
-/// Namenodes of these versions ignore parts of a request, so their results could be wrong.
-const UNSUPPORTED_VERSIONS: [&str; 2] = ["0.1.0", "0.1.1"];
 pub(crate) use write_calls::{Appended, Recovered};
 
 use crate::config::ClientConfig;
@@ -421,7 +419,7 @@ impl Metadata {
             let (expected, found) = (answer.protocol_version, PROTOCOL_VERSION);
             return Err(FsError::WrongVersion { expected, found });
         }
-        if UNSUPPORTED_VERSIONS.contains(&answer.version.as_str()) {
+        if is_unsupported_version(&answer.version) {
             return Err(FsError::needs_upgrade(format!("the namenode at {address}")));
         }
         let malformed = |field: &str, why: &str| FsError::InvalidArgument {

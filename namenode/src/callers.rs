@@ -106,7 +106,7 @@ pub(crate) enum Proof {
 /// Returns the error for a refused proxy user. It starts with Hadoop's words, for which operators search.
 pub(crate) fn proxy_refusal(real_user: &str, user: &str, cause: &str) -> FsError {
     let why = format!("{real_user} is not allowed to impersonate {user}: {cause}");
-    FsError::NotAllowed { path: "User".to_owned(), why }
+    FsError::NotAllowed { path: "User".to_owned(), why, cause: None }
 }
 
 /// The facts about a genuine derived key or ticket, at the time when it was checked.

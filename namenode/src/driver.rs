@@ -36,6 +36,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::FsError;
+use doldam_proto::error::Cause;
 use doldam_proto::id::{BlockId, ClientId, ClusterId, Epoch, Generation, JournalIndex, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
@@ -379,7 +380,7 @@ impl Driver {
             return Ok(());
         }
         let why = "available only after all namenodes are upgraded".to_owned();
-        Err(FsError::NotAllowed { path: what.to_owned(), why })
+        Err(FsError::NotAllowed { path: what.to_owned(), why, cause: Some(Cause::NeedsUpgrade) })
     }
 
     /// Returns the id of this namenode's cluster.

@@ -19,6 +19,7 @@ use doldam_proto::wire::{self, GroupView, MemberHealth, MemberRole, Membership};
 use doldam_runtime::backups::request_before_stop;
 use doldam_runtime::grpc;
 use doldam_runtime::net::Listener;
+use doldam_runtime::tasks::TaskFailure;
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, oneshot};
@@ -71,7 +72,7 @@ impl Drop for Server {
 impl Server {
     /// Runs until the server stops. A failure during startup is returned to the caller that waits for the start. A
     /// later failure stops the server.
-    pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
+    pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), Infallible> {
         let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
         let (services, connections) = (Services::new(Arc::clone(&entry)), self.rpc.clone());
         let hadoop = Arc::new(HadoopRpc(entry));
@@ -89,17 +90,18 @@ impl Server {
             None => Box::pin(self.run_directory()).await,
         };
         self.rpc.finish().await;
-        let (ready, stopping) = (self.ready.lock().take(), self.setup.tasks.stopping());
+        let ready = self.ready.lock().take();
+        let tasks = self.setup.tasks.clone();
         drop(self);
         match (ready, ended) {
             (Some(ready), ended) => {
                 _ = ready.send(Err(ended.err().unwrap_or(GroupError::Stopped.into())));
-                stopping.cancelled().await;
-                Ok(())
+                tasks.stopping().cancelled().await;
             }
-            (None, Ok(()) | Err(NamenodeError::Group(GroupError::Stopped))) => Ok(()),
-            (None, Err(cause)) => Err(with_causes(&cause)),
+            (None, Ok(()) | Err(NamenodeError::Group(GroupError::Stopped))) => {}
+            (None, Err(cause)) => tasks.fail_with(TaskFailure::of("namenode", cause)),
         }
+        Ok(())
     }
 
     async fn prepare_security(&self) -> Result<(), NamenodeError> {

@@ -3,13 +3,17 @@
 //! Each variant carries the details that the caller needs to act on it. [`FsError::kind`] classifies the errors by how
 //! the caller should respond.
 
+mod cause;
 pub mod status;
 
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::cause::{Cause, Obstacle};
 use crate::permissions::{Access, Permissions};
 
 /// The category of an error, which tells the caller how to respond.
@@ -37,6 +41,9 @@ pub struct PlacementRejection {
     pub node: String,
     /// A human-readable reason, such as "suspect" or "full".
     pub reason: String,
+    /// The obstacles that `reason` describes, if programs can act on them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub obstacles: BTreeSet<Obstacle>,
 }
 
 /// By how much a block falls short of the minimum replication.
@@ -89,6 +96,9 @@ pub enum FsError {
         path: String,
         /// The reason why the operation is forbidden.
         why: String,
+        /// The cause, if programs can act on it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cause: Option<Cause>,
     },
     /// The path breaks a rule of [`crate::path`].
     #[error("{path:?}: {why}")]
@@ -186,8 +196,8 @@ pub enum FsError {
         /// The leader's `HOST:PORT`, or empty if it is unknown.
         leader: String,
     },
-    /// The request was not accepted, because the namenode is overloaded or stopping, or it waits for lease recovery.
-    #[error("{}{why}", if self.awaits_recovery() { "" } else { "the namenode is busy or stopping: " })]
+    /// The request was not accepted, because the namenode is overloaded or stopping.
+    #[error("the namenode is busy or stopping: {why}")]
     Unavailable {
         /// The reason, such as the limit that was reached.
         why: String,
@@ -227,6 +237,9 @@ pub enum FsError {
         name: String,
         /// The reason for the refusal.
         why: String,
+        /// The cause, if programs can act on it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cause: Option<Cause>,
     },
     /// The permissions of `path`, which is the request's target or one of its ancestors, deny `user` the required
     /// access.
@@ -265,46 +278,53 @@ pub enum FsError {
 
 const SAFE_MODE: &str =
     "it is in safe mode and accepts no changes; a superuser can run `doldam admin safe-mode leave`";
-const LINK: &str = "is a symbolic link to ";
 /// The number of characters of a link's target that an error repeats. The whole error must fit in HTTP/2 headers.
 const TARGET_CHARS_MAX: usize = 200;
 
 impl FsError {
-    /// Returns the error for using the symbolic link at `path` as a file. Every release shows it, and none retries.
+    /// Returns the error for using the symbolic link at `path` as a file.
     pub fn link(path: &str, target: &str) -> Self {
         let mut shown: String = target.chars().take(TARGET_CHARS_MAX).collect();
         if shown.len() < target.len() {
             shown.push('…');
         }
-        let why =
-            format!("{LINK}{shown:?}, and only a mount follows links; use the path of its target");
-        Self::NotAllowed { path: path.to_owned(), why }
+        let why = format!(
+            "is a symbolic link to {shown:?}, and only a mount follows links; use the path of its target"
+        );
+        Self::NotAllowed { path: path.to_owned(), why, cause: Some(Cause::Link) }
     }
 
     /// Returns whether a request was refused because its path is a symbolic link.
     pub fn is_link(&self) -> bool {
-        matches!(self, Self::NotAllowed { why, .. } if why.starts_with(LINK))
+        self.cause() == Some(Cause::Link)
     }
 
     /// Returns the error for a `peer` whose release is too old for what is asked of it.
     pub fn needs_upgrade(peer: impl Into<String>) -> Self {
         let why = format!("its release is too old; upgrade it to {}", env!("CARGO_PKG_VERSION"));
-        Self::NotAllowed { path: peer.into(), why }
+        Self::NotAllowed { path: peer.into(), why, cause: Some(Cause::NeedsUpgrade) }
     }
 
     /// Returns the error for a change that is refused because the cluster is in safe mode.
     pub fn safe_mode() -> Self {
-        Self::NotAllowed { path: "cluster".to_owned(), why: SAFE_MODE.to_owned() }
+        Self::NotAllowed {
+            path: "cluster".to_owned(),
+            why: SAFE_MODE.to_owned(),
+            cause: Some(Cause::SafeMode),
+        }
     }
 
     /// Returns whether a change was refused because the cluster is in safe mode.
     pub fn is_safe_mode(&self) -> bool {
-        matches!(self, Self::NotAllowed { why, .. } if why == SAFE_MODE)
+        self.cause() == Some(Cause::SafeMode)
     }
 
-    /// Returns whether the request has timed out while it waited for a file's lease recovery.
-    pub fn awaits_recovery(&self) -> bool {
-        matches!(self, Self::Unavailable { why } if why.starts_with("lease recovery is "))
+    /// Returns the cause of a refusal, if programs can act on it.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::NotAllowed { cause, .. } | Self::XattrRefused { cause, .. } => *cause,
+            _ => None,
+        }
     }
 
     /// Returns the error's category, which tells the caller how to respond.

@@ -84,6 +84,11 @@ pub const LEASE_SOFT: Duration = Duration::from_mins(1);
 /// files.
 pub const LEASE_HARD: Duration = Duration::from_mins(5);
 
+/// Returns whether a server that reports `version` is refused. It would ignore parts of requests and commands.
+pub fn is_unsupported_version(version: &str) -> bool {
+    matches!(version, "0.1.0" | "0.1.1")
+}
+
 const _: () = assert!(
     XATTRS_MAX as usize * (XATTR_VALUE_BYTES_MAX + 2 * XATTR_NAME_BYTES_MAX)
         < GRPC_MESSAGE_BYTES_MAX,

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use doldam_client::Cause;
 use doldam_client::{ClientError, ErrorKind, FsError};
 
 /// Returns the suggested next step after `command` failed to `action` the cluster `path`.
@@ -47,7 +48,7 @@ fn for_mirror(error: &ClientError) -> Option<&'static str> {
         (_, Some(FsError::NamesQuotaExceeded { .. } | FsError::SpaceQuotaExceeded { .. })) => {
             "raise the quota on the target with `doldam quota set`, and run the same command again"
         }
-        (_, Some(FsError::NotAllowed { why, .. })) if why.contains("are upgraded") => {
+        (_, Some(FsError::NotAllowed { cause: Some(Cause::NeedsUpgrade), .. })) => {
             "upgrade that cluster's namenodes, which `doldam admin members` lists"
         }
         _ => return None,
@@ -80,11 +81,6 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
         }
         ("admin", "drain" | "add the data directory", FsError::NotAllowed { .. }) => {
             "`doldam admin disk ls` shows the data directories"
-        }
-        ("admin", "recover the lease of", FsError::NotAllowed { why, .. })
-            if why.contains("are upgraded") =>
-        {
-            "upgrade the remaining namenodes, which `doldam admin members` lists; the file is then closed"
         }
         ("admin", "recover the lease of", FsError::NotAllowed { .. }) => {
             "wait for the upload, or add --force to discard it"
@@ -127,7 +123,7 @@ fn for_action(action: &str, subject: &str, refusal: &FsError) -> Option<&'static
         (_, FsError::InvalidArgument { field, .. }) if field == "node" => {
             "specify a datanode by its id, name, HOST:PORT or host; `doldam admin report` lists them"
         }
-        (_, FsError::NotAllowed { why, .. }) if why.contains("snapshots; delete them first") => {
+        (_, FsError::NotAllowed { cause: Some(Cause::HasSnapshots), .. }) => {
             "list them with `doldam snapshot ls -R`, and delete them with `doldam snapshot delete`"
         }
         _ => return None,

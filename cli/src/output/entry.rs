@@ -2,11 +2,10 @@
 
 use std::fmt;
 
-use doldam_client::{Client, Durability, FileKind, FileStatus, Permissions};
+use doldam_client::{Durability, FileKind, FileStatus, Permissions};
 use doldam_runtime::printable::escape;
 use serde::Serialize;
 
-use crate::error::CommandError;
 use crate::output::size::human_bytes;
 use crate::output::time::utc;
 use crate::output::{DIRECTORY_COLOR, NO_COLOR};

@@ -29,7 +29,7 @@ pub(crate) async fn create_in_cluster(
     } else {
         Box::pin(client.symlink(target, path)).await?
     };
-    Ok(entry.status)
+    Ok(entry)
 }
 
 /// Like [`create_in_cluster`], and creates missing parent directories.

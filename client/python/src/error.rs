@@ -58,10 +58,10 @@ fn errno(error: &ClientError) -> Errno {
         _ if error.is_out_of_space() => Errno::NOSPC,
         ClientError::Local { source, .. } => local_errno(source),
         ClientError::LocalExists { .. } => Errno::EXIST,
+        ClientError::RecoveryPending { .. } => Errno::BUSY,
         ClientError::Unreachable { .. } => Errno::HOSTUNREACH,
         ClientError::Refused(refusal) => match refusal {
             _ if refusal.is_safe_mode() => Errno::ROFS,
-            _ if refusal.awaits_recovery() => Errno::BUSY,
             _ if refusal.is_link() => Errno::LOOP, // As with `O_NOFOLLOW`.
             FsError::NotFound { .. } => Errno::NOENT,
             FsError::AlreadyExists { .. } => Errno::EXIST,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use doldam_proto::id::NodeId;
-use doldam_proto::{FsError, wire};
+use doldam_proto::wire;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -66,12 +66,11 @@ impl Client {
             }
             if began.elapsed() > self.inner.config.operation_timeout {
                 let why = if response.why.is_empty() {
-                    "lease recovery is waiting for datanodes, which `doldam admin repair` lists"
-                        .to_owned()
+                    "waiting for datanodes, which `doldam admin repair` lists".to_owned()
                 } else {
-                    format!("lease recovery is stuck: {}", response.why)
+                    format!("stuck: {}", response.why)
                 };
-                return Err(FsError::Unavailable { why }.into());
+                return Err(ClientError::RecoveryPending { why });
             }
             sleep(POLL_INTERVAL).await;
         }

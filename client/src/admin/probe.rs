@@ -19,7 +19,7 @@ use doldam_runtime::{Seams, grpc};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::timeout;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::builder::secured;
 use crate::client::Client;
@@ -56,6 +56,20 @@ pub struct ProbeFailure {
     pub step: ProbeStep,
     /// A description of the cause.
     pub cause: String,
+    /// Whether the server refused the client's credentials.
+    #[serde(skip)]
+    pub is_unauthenticated: bool,
+}
+
+impl ProbeFailure {
+    fn of_handshake(status: &Status) -> Self {
+        let refusal = FsError::from_status(status);
+        Self {
+            step: ProbeStep::Handshake,
+            cause: refusal.map_or_else(|| cause_of(status), |refusal| refusal.to_string()),
+            is_unauthenticated: status.code() == Code::Unauthenticated,
+        }
+    }
 }
 
 /// The steps of reaching a server, in order.
@@ -110,7 +124,9 @@ impl Probe {
             }
             match probe.greet(key, within, seams).await {
                 Ok(()) => probe,
-                Err(cause) => probe.failed(ProbeStep::Handshake, cause),
+                Err(status) => {
+                    Probe { failure: Some(ProbeFailure::of_handshake(&status)), ..probe }
+                }
             }
         })
     }
@@ -194,9 +210,9 @@ impl Probe {
         key: Option<&AccessKey>,
         within: Duration,
         seams: &Seams,
-    ) -> Result<(), String> {
+    ) -> Result<(), Status> {
         let channel = grpc::channel(Arc::clone(&seams.net), &self.address, within);
-        let channel = channel.map_err(|bad| bad.to_string())?;
+        let channel = channel.map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         // Only a leader accepts `Hello`, so any other member of a group is probed with a `Members` request.
         for round in 0..2 {
             let started = seams.clock.now();
@@ -208,7 +224,7 @@ impl Probe {
             {
                 Ok(view) => view.into_inner(),
                 Err(status) if status.code() == Code::DeadlineExceeded => {
-                    return Err(cause_of(&status));
+                    return Err(status);
                 }
                 Err(_lost) => break,
             };
@@ -231,10 +247,6 @@ impl Probe {
             let answer =
                 within_deadline(within, method::HELLO.send(channel.clone(), signed(request, key)))
                     .await;
-            let answer = answer.map_err(|status| match FsError::from_status(&status) {
-                Some(refusal) => refusal.to_string(),
-                None => cause_of(&status),
-            });
             let answer = answer?.into_inner();
             self.answer_us = Some(micros_since(started, seams));
             self.clock_ahead_ms =
@@ -245,7 +257,7 @@ impl Probe {
     }
 
     fn failed(mut self, step: ProbeStep, cause: String) -> Self {
-        self.failure = Some(ProbeFailure { step, cause });
+        self.failure = Some(ProbeFailure { step, cause, is_unauthenticated: false });
         self
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::method::{self, Method};
-use super::retry::{Retry, cause_of};
+use super::retry::Retry;
 use super::{Endpoint, Metadata, bad_answer, within_deadline};
 use crate::admin::{BalanceReport, ClusterReport, ClusterStatus, DatanodeReport, RepairReport};
 use crate::error::{ClientError, NamenodeFailure};
@@ -194,7 +194,7 @@ impl Metadata {
             Some(refusal) => ClientError::Refused(refusal),
             None => ClientError::Unreachable {
                 operation,
-                tried: vec![NamenodeFailure { address: address.clone(), cause: cause_of(status) }],
+                tried: vec![NamenodeFailure::of(&address, status)],
                 waited,
             },
         };

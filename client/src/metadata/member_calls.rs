@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
-use super::retry::{Retry, cause_of};
+use super::retry::Retry;
 use super::{Endpoint, Metadata, method};
 use crate::engine::namenodes::{leader_of, member_at};
 use crate::error::{ClientError, NamenodeFailure};
@@ -40,13 +40,12 @@ impl Metadata {
                 }
                 if let Some(refusal) = causes.values().find(|it| it.code() == Code::Unauthenticated)
                 {
-                    return Err(ClientError::Unauthenticated { why: refusal.message().to_owned() });
+                    return Err(ClientError::unauthenticated(refusal));
                 }
                 if started.elapsed() + SURVEY_PAUSE >= within {
-                    let tried = causes.into_iter().map(|(address, status)| NamenodeFailure {
-                        address,
-                        cause: cause_of(&status),
-                    });
+                    let tried = causes
+                        .into_iter()
+                        .map(|(address, status)| NamenodeFailure::of(&address, &status));
                     let (tried, waited) = (tried.collect(), started.elapsed());
                     return Err(ClientError::Unreachable { operation: "members", tried, waited });
                 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::retry::Backoff;
+use doldam_runtime::security::BadCertificate;
 use tonic::{Code, Status};
 
 use super::failover::LATE_AFTER;
@@ -59,7 +60,7 @@ enum Verdict {
 fn judge(address: &str, status: &Status) -> Verdict {
     let lost = |failure| Verdict::Lost { failure, cause: cause_of(status) };
     if status.code() == Code::Unauthenticated {
-        return Verdict::Final(ClientError::Unauthenticated { why: status.message().to_owned() });
+        return Verdict::Final(ClientError::unauthenticated(status));
     }
     match FsError::from_status(status) {
         Some(FsError::NotLeader { leader }) => {
@@ -71,6 +72,7 @@ fn judge(address: &str, status: &Status) -> Verdict {
         Some(FsError::AnswerLost) => lost(Failure::Unanswered),
         Some(refusal) => Verdict::Final(refusal.into()),
         None => match status.code() {
+            _ if BadCertificate::is_cause_of(status) => lost(Failure::BadCertificate),
             Code::DeadlineExceeded => lost(Failure::Silent),
             Code::Unavailable
             | Code::Cancelled
@@ -112,6 +114,10 @@ enum Failure {
     Lost,
     /// The attempt timed out.
     Silent,
+    /// The namenode refused the request, because its group has no leader.
+    NoQuorum,
+    /// This client rejected the namenode's certificate.
+    BadCertificate,
 }
 
 /// The failed attempts at one namenode.
@@ -125,8 +131,13 @@ struct Tried {
 
 impl From<Tried> for NamenodeFailure {
     fn from(tried: Tried) -> Self {
-        let causes: Vec<String> = tried.causes.into_iter().map(|(_, cause)| cause).collect();
-        Self { address: tried.address, cause: causes.join(", then ") }
+        let (failures, causes): (Vec<_>, Vec<_>) = tried.causes.into_iter().unzip();
+        Self {
+            address: tried.address,
+            cause: causes.join(", then "),
+            lacks_quorum: failures.contains(&Failure::NoQuorum),
+            has_bad_certificate: failures.contains(&Failure::BadCertificate),
+        }
     }
 }
 
@@ -325,7 +336,8 @@ impl<'a> Retry<'a> {
                     endpoints.reconnect(RESOLVE_AGAIN_AFTER);
                 }
                 self.was_redirected = true;
-                self.note(address, Failure::Refused, refusal.to_string());
+                let failure = if leader.is_empty() { Failure::NoQuorum } else { Failure::Refused };
+                self.note(address, failure, refusal.to_string());
                 self.refusal = Some(refusal);
             }
             Verdict::Later(refusal) => {
@@ -362,7 +374,10 @@ impl<'a> Retry<'a> {
         let cause = (failure, cause);
         match self.tried.iter_mut().find(|tried| tried.address == address) {
             Some(tried) => {
-                tried.causes.retain(|(known, _)| *known != failure);
+                let is_refusal = |kind| matches!(kind, Failure::Refused | Failure::NoQuorum);
+                tried.causes.retain(|(known, _)| {
+                    *known != failure && !(is_refusal(*known) && is_refusal(failure))
+                });
                 tried.causes.push(cause);
             }
             None => self.tried.push(Tried { address: address.to_owned(), causes: vec![cause] }),
@@ -382,7 +397,7 @@ impl<'a> Retry<'a> {
             && matches!(self.refusal, None | Some(FsError::NotLeader { .. }))
         {
             let refusal = FsError::NotLeader { leader: String::new() };
-            self.note(&address, Failure::Refused, refusal.to_string());
+            self.note(&address, Failure::NoQuorum, refusal.to_string());
             self.refusal = Some(refusal);
         }
         // A redirect to an unresponsive leader is less informative than the list of all attempts.

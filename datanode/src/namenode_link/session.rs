@@ -229,7 +229,7 @@ impl Session<'_> {
         let mut bundle = pending_reports.take(now, EVENTS_PER_MESSAGE.get());
         for answer in &mut bundle.answers {
             if let Err(why) = &mut answer.result {
-                why.truncate(why.floor_char_boundary(TEXT_BYTES_MAX));
+                why.text.truncate(why.text.floor_char_boundary(TEXT_BYTES_MAX));
             }
         }
         self.sequence += 1;

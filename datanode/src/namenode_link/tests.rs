@@ -570,7 +570,8 @@ async fn a_refused_datanode_retries_as_the_same_process_and_keeps_its_cluster() 
     namenode.answers.lock().extend([
         Err(FsError::WrongCluster { expected: "aa".into(), found: "bb".into() }.into()),
         Ok(RegisterResponse { cluster_id: vec![9; 16].into(), ..welcome(1) }),
-        Err(FsError::NotAllowed { path: "datanode".into(), why: "a clone".into() }.into()),
+        Err(FsError::NotAllowed { path: "datanode".into(), why: "a clone".into(), cause: None }
+            .into()),
     ]);
     let datanode = start_in(dir, &[&namenode]).await;
     let refused = namenode.next_registration().await;

@@ -36,7 +36,10 @@ export async function request(url, { timeout = true, ...options }) {
     throw response ? new Refusal(0, "the response was interrupted", "try again, and check the server's log") : Refusal.of(0, "");
   }
   if (response.status === 401 && !options.headers?.Authorization) dispatchEvent(new Event("unauthenticated"));
-  if (!response.ok) throw Refusal.of(response.status, new TextDecoder().decode(bytes));
+  if (!response.ok) {
+    const asksForTicket = response.headers.get("WWW-Authenticate")?.includes("Negotiate");
+    throw Object.assign(Refusal.of(response.status, new TextDecoder().decode(bytes)), { asksForTicket });
+  }
   return { status: response.status, headers: response.headers, bytes };
 }
 

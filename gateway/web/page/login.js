@@ -53,8 +53,8 @@ async function offerKerberos(form) {
     try {
       await ask("api/login", "POST");
       location.reload();
-    } catch ({ message, nextStep }) {
-      problem.textContent = message.includes("has no access key")
+    } catch ({ message, nextStep, asksForTicket }) {
+      problem.textContent = asksForTicket
         ? "Cannot log in: your browser sent no Kerberos ticket. Run kinit, and allow Negotiate authentication for this host in the browser's settings."
         : `Cannot log in: ${message}; ${nextStep}.`;
     }

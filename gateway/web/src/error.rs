@@ -5,6 +5,7 @@ use std::fmt;
 use axum::Json;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use doldam_client::Cause;
 use doldam_client::{ClientError, ErrorKind, FsError, Group};
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
@@ -30,6 +31,9 @@ pub struct HttpError {
     /// The state of the namenode group. Present only if the error is that it has no leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<Box<Group>>,
+    /// Why the namenode refused the credentials, if programs can act on it.
+    #[serde(skip)]
+    pub cause: Option<Cause>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands it so")]
@@ -40,7 +44,7 @@ fn as_number<S: serde::Serializer>(status: &StatusCode, to: S) -> Result<S::Ok, 
 impl HttpError {
     /// Creates an error with a status, a message and a suggested next step.
     pub fn new(status: StatusCode, error: impl Into<String>, next_step: impl Into<String>) -> Self {
-        Self { status, error: error.into(), next_step: next_step.into(), group: None }
+        Self { status, error: error.into(), next_step: next_step.into(), group: None, cause: None }
     }
 
     /// Returns the 503 error for a `group` without a leader, with the text of `alarm`.
@@ -97,13 +101,13 @@ pub(crate) fn bad_request(error: impl fmt::Display) -> HttpError {
 
 impl From<ClientError> for HttpError {
     fn from(error: ClientError) -> Self {
-        if let ClientError::Unauthenticated { why } = &error {
-            let next_step = if why.starts_with("the Kerberos login") {
+        if let ClientError::Unauthenticated { why, cause } = &error {
+            let next_step = if *cause == Some(Cause::KerberosLoginEnded) {
                 "run `kinit`, and replace the cookie or credentials with those of a new login"
             } else {
                 "ask an administrator for a new access key; `doldam web` needs a join token on a secured cluster"
             };
-            return Self::new(StatusCode::UNAUTHORIZED, why, next_step);
+            return Self { cause: *cause, ..Self::new(StatusCode::UNAUTHORIZED, why, next_step) };
         }
         let (status, next_step) = match error.refusal() {
             Some(refusal) => of_refusal(refusal),

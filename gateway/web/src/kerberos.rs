@@ -155,7 +155,7 @@ fn key_from(user: &str, secret: &[u8]) -> Result<AccessKey, HttpError> {
 /// Converts the leader's refusal, which has the form "cause; next step" or only a cause.
 fn refusal(error: ClientError) -> HttpError {
     let (status, why, advice) = match (&error, error.refusal()) {
-        (ClientError::Unauthenticated { why }, _) => {
+        (ClientError::Unauthenticated { why, .. }, _) => {
             (StatusCode::UNAUTHORIZED, why, "ask an administrator to run `doldam doctor`")
         }
         (_, Some(FsError::NotAllowed { why, .. })) => {

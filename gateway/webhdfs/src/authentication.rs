@@ -3,6 +3,7 @@
 
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
+use doldam_client::Cause;
 use doldam_client::Client;
 use doldam_hadoop::delegation;
 use doldam_hadoop::exception::class;
@@ -43,7 +44,8 @@ pub(crate) async fn authenticate(
         // Report an invalid token instead of status 401, because Hadoop's client hides the body of a 401 response.
         Err(error) if error.status == StatusCode::UNAUTHORIZED && token.is_some() => {
             let cause = if is_malformed { "the token is not one of Doldam" } else { &error.error };
-            let next_step = if cause.contains("Kerberos") { "get a new token" } else { NEW_TOKEN };
+            let is_of_kerberos = error.cause == Some(Cause::KerberosLoginEnded);
+            let next_step = if is_of_kerberos { "get a new token" } else { NEW_TOKEN };
             let message = format!("{REPLACE_TOKEN} {}: {cause}; {next_step}", class::INVALID_TOKEN);
             Err(Error::new(class::INVALID_TOKEN, message))
         }

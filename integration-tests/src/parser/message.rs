@@ -26,7 +26,11 @@ pub fn error_status(bytes: &[u8]) {
 }
 
 pub(super) fn error_status_seeds() -> Vec<Vec<u8>> {
-    let refusals = vec![PlacementRejection { node: "a:8030".into(), reason: "full".into() }];
+    let refusals = vec![PlacementRejection {
+        node: "a:8030".into(),
+        reason: "full".into(),
+        obstacles: [doldam_proto::error::Obstacle::Full].into(),
+    }];
     [
         FsError::NotFound { path: "/ü".into() },
         FsError::LeaseHeld { path: "/a".into(), holder: "host:1".into(), ends_in_secs: 42 },

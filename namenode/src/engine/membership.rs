@@ -68,7 +68,7 @@ pub(crate) fn is_removal_of(wanted: u64, found: u64) -> bool {
 }
 
 pub(crate) fn refusal(address: &str, why: impl Into<String>) -> FsError {
-    FsError::NotAllowed { path: format!("namenode {address}"), why: why.into() }
+    FsError::NotAllowed { path: format!("namenode {address}"), why: why.into(), cause: None }
 }
 
 /// Returns the membership with the joining namenode added as a learner, or `None` if it was already added.

@@ -154,7 +154,11 @@ impl<'a> Search<'a> {
                      DOLDAM_JOIN_TOKEN",
                     status.message()
                 );
-                return Err(GroupError::Refused(FsError::NotAllowed { path: address, why }));
+                return Err(GroupError::Refused(FsError::NotAllowed {
+                    path: address,
+                    why,
+                    cause: None,
+                }));
             }
             Err(status) => {
                 self.why = format!("no namenode responds at {address}: {}", cause_of(&status));

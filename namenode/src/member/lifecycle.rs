@@ -258,7 +258,7 @@ async fn participate(
     match ending? {
         Ending::Stopped => {
             if let Some(failure) = tasks.first_failure() {
-                setup.tasks.fail(&failure.name, &failure.cause);
+                setup.tasks.fail_with(failure);
             }
         }
         Ending::Install => install(setup, identity).await?,

@@ -22,9 +22,5 @@ use doldam_proto::FsError;
 
 /// Refuses a call whose client lacks a capability, and would misread the response.
 fn require_capability(is_capable: bool) -> Result<(), FsError> {
-    if is_capable {
-        return Ok(());
-    }
-    let why = "its release is too old for this call; upgrade it".to_owned();
-    Err(FsError::NotAllowed { path: "client".to_owned(), why })
+    if is_capable { Ok(()) } else { Err(FsError::needs_upgrade("client")) }
 }

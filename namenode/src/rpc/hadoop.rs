@@ -107,7 +107,11 @@ pub trait DataMover: Send + Sync + 'static {
     /// it. By default, this fails.
     fn reopen<'a>(&'a self, _user: &'a str, path: &'a str) -> BoxFuture<'a, Result<(), FsError>> {
         let why = "its last block is erasure-coded, and this namenode cannot rewrite it".to_owned();
-        Box::pin(std::future::ready(Err(FsError::NotAllowed { path: path.to_owned(), why })))
+        Box::pin(std::future::ready(Err(FsError::NotAllowed {
+            path: path.to_owned(),
+            why,
+            cause: None,
+        })))
     }
 
     /// Makes an administrative Hadoop call at the leader as `user`, because Hadoop's tools send it to every namenode.
@@ -247,7 +251,10 @@ impl Refusal {
     /// Returns the error for an HDFS feature that Doldam does not support.
     fn unsupported(path: &str, feature: &str) -> Self {
         let why = format!("Doldam does not support {feature}");
-        Self::of_class(class::UNSUPPORTED, FsError::NotAllowed { path: path.to_owned(), why })
+        Self::of_class(
+            class::UNSUPPORTED,
+            FsError::NotAllowed { path: path.to_owned(), why, cause: None },
+        )
     }
 }
 

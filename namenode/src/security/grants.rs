@@ -123,9 +123,11 @@ impl Security {
     async fn server(&self, driver: &Driver, key_id: &[u8]) -> Result<ServerRecord, FsError> {
         let server = driver.read(|tables| Ok(security::server(tables, key_id)?)).await?;
         let why = "its key is unknown or revoked".to_owned();
-        server
-            .filter(|server| !server.revoked)
-            .ok_or(FsError::NotAllowed { path: "server".to_owned(), why })
+        server.filter(|server| !server.revoked).ok_or(FsError::NotAllowed {
+            path: "server".to_owned(),
+            why,
+            cause: None,
+        })
     }
 
     pub(crate) fn grant(

@@ -119,7 +119,7 @@ impl Sweep<'_> {
             (Some(_), _) | (None, true) => {
                 let why =
                     format!("{user}, who set the rules, is disabled or unknown; set them again");
-                return Err(FsError::NotAllowed { path: self.path.to_string(), why });
+                return Err(FsError::NotAllowed { path: self.path.to_string(), why, cause: None });
             }
         };
         callers.complete(caller).await

@@ -64,7 +64,7 @@ struct RpcPort;
 impl Protocols for RpcPort {
     fn refuse(&self, stream: BoxStream, first_byte: u8) -> BoxFuture<'_, io::Result<()>> {
         if first_byte != rpc::MAGIC[0] {
-            return grpc::refuse(stream, unauthenticated(REFUSAL));
+            return grpc::refuse(stream, unauthenticated(REFUSAL, None));
         }
         let mut response = BytesMut::new();
         rpc::put_fatal(Exception::new(class::ACCESS_CONTROL, REFUSAL), &mut response);

@@ -93,6 +93,7 @@ pub fn check_writable(path: &str) -> Result<(), FsError> {
         return Err(FsError::NotAllowed {
             path: path.to_owned(),
             why: "snapshots are read-only".to_owned(),
+            cause: None,
         });
     }
     Ok(())

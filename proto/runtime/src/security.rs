@@ -34,7 +34,7 @@ pub use self::enrollment::{EnrollError, Enrollment, ServerDescription};
 pub use self::https_client::https_request;
 #[cfg(feature = "server")]
 pub use self::identity::Identity;
-pub use self::tls::{HttpsCertificate, Session, Tls};
+pub use self::tls::{BadCertificate, HttpsCertificate, Session, Tls};
 #[cfg(feature = "server")]
 pub use self::token_source::TokenSource;
 pub use self::verify::{PeerCertificate, key_id, pin_of};

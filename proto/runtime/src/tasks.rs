@@ -69,11 +69,10 @@ pub(crate) struct Drain {
 }
 
 impl Shared {
-    fn record_failure(&self, name: &str, cause: &str) {
-        let failure = || TaskFailure { name: name.to_owned(), cause: cause.to_owned() };
-        self.first_failure.lock().get_or_insert_with(failure);
+    fn record_failure(&self, failure: TaskFailure) {
+        self.first_failure.lock().get_or_insert_with(|| failure.clone());
         if let Some(parent) = &self.parent {
-            parent.record_failure(name, cause);
+            parent.record_failure(failure);
             parent.stopping.cancel();
         }
     }
@@ -87,13 +86,27 @@ struct Running {
 }
 
 /// The error for a critical task or thread that ended unexpectedly.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[error("{name}: {cause}")]
 pub struct TaskFailure {
     /// The name of the task or thread.
     pub name: String,
     /// A human-readable description of the failure.
     pub cause: String,
+    /// The error itself, if the task has passed it on.
+    pub error: Option<Arc<dyn Error + Send + Sync>>,
+}
+
+impl TaskFailure {
+    /// Describes the failure of the task `name` only by its text.
+    pub fn new(name: &str, cause: &str) -> Self {
+        Self { name: name.to_owned(), cause: cause.to_owned(), error: None }
+    }
+
+    /// Describes the failure of the task `name`, and keeps its `error` for the caller to inspect.
+    pub fn of(name: &str, error: impl Error + Send + Sync + 'static) -> Self {
+        Self { name: name.to_owned(), cause: with_causes(&error), error: Some(Arc::new(error)) }
+    }
 }
 
 /// The error for tasks that were still running when the shutdown grace period ended.
@@ -186,8 +199,13 @@ impl BackgroundTasks {
     /// Signals the server to stop because its component `name` failed, and returns without waiting. The process then
     /// exits with an error.
     pub fn fail(&self, name: &str, cause: &str) {
-        error!(task = %name, cause, "failed");
-        self.shared.record_failure(name, cause);
+        self.fail_with(TaskFailure::new(name, cause));
+    }
+
+    /// Like [`fail`](Self::fail), for a failure that may hold its error.
+    pub fn fail_with(&self, failure: TaskFailure) {
+        error!(task = %failure.name, cause = failure.cause, "failed");
+        self.shared.record_failure(failure);
         self.stop();
     }
 
@@ -383,7 +401,7 @@ impl Watch {
     fn fail(&self, cause: &str) {
         error!(task = %self.name, cause, "failed");
         if self.critical {
-            self.shared.record_failure(&self.name, cause);
+            self.shared.record_failure(TaskFailure::new(&self.name, cause));
         }
     }
 }
@@ -411,7 +429,10 @@ impl Drop for Watch {
         } else if !self.ended && self.critical && !self.shared.stopping.is_cancelled() {
             // Record the failure without logging it, because the simulator ends every task of a killed process this
             // way. The CLI reports the recorded failure.
-            self.shared.record_failure(&self.name, "it was dropped or could not be started");
+            self.shared.record_failure(TaskFailure::new(
+                &self.name,
+                "it was dropped or could not be started",
+            ));
         }
         self.shared.running.lock().names.remove(&self.id);
         if self.critical {

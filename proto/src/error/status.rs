@@ -12,7 +12,7 @@ use prost::Message;
 use serde_json::{Map, Value};
 use tonic::{Code, Status};
 
-use super::FsError;
+use super::{Cause, FsError};
 
 const DOMAIN: &str = "doldam";
 const TAG: &str = "reason";
@@ -100,9 +100,10 @@ fn error_info(status: &Status) -> Option<ErrorInfo> {
 
 /// Returns the `Unauthenticated` status for a caller without valid credentials.
 ///
-/// The status also carries a `NotAllowed` error, so that clients that do not handle this code still show the reason.
-pub fn unauthenticated(why: &str) -> Status {
-    let refusal = FsError::NotAllowed { path: "authentication failed".into(), why: why.into() };
+/// The status also carries a `NotAllowed` error, which holds the `cause`.
+pub fn unauthenticated(why: &str, cause: Option<Cause>) -> Status {
+    let refusal =
+        FsError::NotAllowed { path: "authentication failed".into(), why: why.into(), cause };
     let details = Status::from(refusal).details().to_vec();
     let mut details = RichStatus::decode(&details[..]).unwrap_or_default();
     details.code = Code::Unauthenticated as i32;

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
+use super::{Cause, Obstacle};
 use super::{ErrorKind, FsError, PlacementRejection};
 use crate::limits::{PATH_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::permissions::{Access, Permissions};
@@ -15,7 +16,14 @@ use crate::permissions::{Access, Permissions};
 const HEADERS_BYTES_MAX: usize = 16 << 10;
 
 fn refusals(count: usize, text: &str) -> Vec<PlacementRejection> {
-    vec![PlacementRejection { node: text.to_owned(), reason: text.to_owned() }; count]
+    vec![
+        PlacementRejection {
+            node: text.to_owned(),
+            reason: text.to_owned(),
+            obstacles: [Obstacle::DiskFailed].into()
+        };
+        count
+    ]
 }
 
 /// Returns every error variant, filled in with `path` and `text`, together with its expected gRPC code and kind.
@@ -28,7 +36,11 @@ fn every_error(path: &str, text: &str) -> Vec<(Code, ErrorKind, FsError)> {
         (precondition, ErrorKind::Request, FsError::NotADirectory { path: path() }),
         (precondition, ErrorKind::Request, FsError::IsADirectory { path: path() }),
         (precondition, ErrorKind::Request, FsError::DirectoryNotEmpty { path: path() }),
-        (precondition, ErrorKind::Request, FsError::NotAllowed { path: path(), why: text() }),
+        (
+            precondition,
+            ErrorKind::Request,
+            FsError::NotAllowed { path: path(), why: text(), cause: None },
+        ),
         (
             Code::InvalidArgument,
             ErrorKind::Request,
@@ -89,6 +101,7 @@ fn errors_of_attributes(path: &str, text: &str) -> Vec<(Code, ErrorKind, FsError
             Code::FailedPrecondition,
             ErrorKind::Request,
             FsError::XattrRefused {
+                cause: Some(Cause::XattrExists),
                 path: path(),
                 name: "user.a".into(),
                 why: "is not there".into(),

@@ -67,7 +67,7 @@ pub(crate) async fn run(session: &mut Session, args: ForgetArgs) -> CommandResul
 /// next step".
 fn explain(node: &str, error: ClientError) -> CommandError {
     match error.refusal() {
-        Some(FsError::NotAllowed { path, why }) => {
+        Some(FsError::NotAllowed { path, why, .. }) => {
             let (cause, next_step) =
                 why.split_once("; ").unwrap_or((why, "see `doldam admin report`"));
             CommandError::request(format!("cannot forget {path}: {cause}"), next_step)

@@ -155,7 +155,7 @@ async fn scale(
 
 fn explain(error: ClientError, is_first_request: bool) -> CommandError {
     match error.refusal() {
-        Some(FsError::NotAllowed { path, why }) if is_first_request => CommandError::request(
+        Some(FsError::NotAllowed { path, why, .. }) if is_first_request => CommandError::request(
             format!("cannot scale down: {path}: {why}; nothing was changed"),
             "keep more datanodes, or first start those that are new or offline; see `doldam admin report`",
         ),

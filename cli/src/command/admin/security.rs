@@ -150,7 +150,7 @@ pub(crate) fn explain(
     object: &str,
 ) -> impl FnOnce(ClientError) -> CommandError {
     move |error| match error.refusal() {
-        Some(FsError::NotAllowed { path, why }) => {
+        Some(FsError::NotAllowed { path, why, .. }) => {
             let fallback = (why.as_str(), "see `doldam admin security status`");
             let (cause, next_step) = why.split_once("; ").unwrap_or(fallback);
             CommandError::request(format!("cannot {action} {object}: {path}: {cause}"), next_step)

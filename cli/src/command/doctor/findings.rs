@@ -35,10 +35,10 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
     let mut found = Vec::new();
     for probe in probes {
         let address = &probe.address;
-        if let Some(ProbeFailure { step: failed, cause }) = &probe.failure {
+        if let Some(ProbeFailure { step: failed, cause, is_unauthenticated }) = &probe.failure {
             let next_step = match failed {
                 ProbeStep::Resolve => "correct --namenode, or add the name to DNS or /etc/hosts",
-                _ if cause.starts_with("authentication failed") => {
+                _ if *is_unauthenticated => {
                     "pass valid credentials with --credentials or DOLDAM_CREDENTIALS"
                 }
                 ProbeStep::Connect => {

@@ -94,7 +94,11 @@ mod tests {
     #[test]
     fn a_member_is_reported_if_only_this_machine_cannot_reach_it() {
         let members = group().members;
-        let failure = ProbeFailure { step: ProbeStep::Connect, cause: "refused".to_owned() };
+        let failure = ProbeFailure {
+            step: ProbeStep::Connect,
+            cause: "refused".to_owned(),
+            is_unauthenticated: false,
+        };
         let failed = Probe { failure: Some(failure), ..Probe::default() };
         assert!(finding(&members[1], &failed).unwrap().what.ends_with("when it leads: refused"));
         assert_eq!(finding(&members[1], &Probe::default()), None);

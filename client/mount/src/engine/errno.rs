@@ -1,5 +1,6 @@
 //! Chooses the error number that a program sees.
 
+use doldam_client::Cause;
 use doldam_client::{Access, ClientError, ErrorKind, FsError, PathError};
 use rustix::io::Errno;
 
@@ -9,7 +10,7 @@ pub(crate) type Outcome<T = ()> = Result<T, Errno>;
 pub(crate) fn of(error: &ClientError) -> Errno {
     match error.refusal() {
         Some(refusal) if refusal.is_safe_mode() => Errno::ROFS,
-        Some(refusal) if refusal.awaits_recovery() => Errno::BUSY,
+        None if matches!(error, ClientError::RecoveryPending { .. }) => Errno::BUSY,
         // The kernel never opens a link, so another client has put it in the file's place.
         Some(refusal) if refusal.is_link() => Errno::STALE,
         Some(FsError::NotFound { .. }) => Errno::NOENT,
@@ -29,9 +30,9 @@ pub(crate) fn of(error: &ClientError) -> Errno {
                 ..
             },
         ) => Errno::PERM,
-        Some(FsError::XattrRefused { why, .. }) => match why.as_str() {
-            "already exists" => Errno::EXIST,
-            "does not exist" => Errno::NODATA,
+        Some(FsError::XattrRefused { cause, .. }) => match cause {
+            Some(Cause::XattrExists) => Errno::EXIST,
+            Some(Cause::XattrMissing) => Errno::NODATA,
             _ => Errno::NOSPC,
         },
         _ if error.is_out_of_space() => Errno::NOSPC,

@@ -1,7 +1,7 @@
 //! Tests of the inode table, drafts, listings and translations.
 
 use doldam_client::{ClientError, FsError, FsPath, InodeId};
-use doldam_proto::error::PlacementRejection;
+use doldam_proto::error::{Obstacle, PlacementRejection};
 use rustix::io::Errno;
 
 use super::accounts::Accounts;
@@ -113,8 +113,12 @@ fn the_mounts_user_takes_the_local_users_id() {
 
 #[test]
 fn only_full_datanodes_mean_no_space() {
-    for (reason, expected) in [("full", Errno::NOSPC), ("dead", Errno::IO)] {
-        let refusals = vec![PlacementRejection { node: "a".to_owned(), reason: reason.to_owned() }];
+    for (obstacle, expected) in [(Obstacle::Full, Errno::NOSPC), (Obstacle::Offline, Errno::IO)] {
+        let refusals = vec![PlacementRejection {
+            node: "a".to_owned(),
+            reason: String::new(),
+            obstacles: [obstacle].into(),
+        }];
         let error = ClientError::from(FsError::NoDatanodes {
             path: "/f".to_owned(),
             refusals,

@@ -49,7 +49,7 @@ fn start(id: u64, until: u64) -> Action {
 }
 
 fn refused(order: u64, why: &str) -> Action {
-    Action::Answer(Answer { epoch: 7, order, result: Err(why.to_owned()) })
+    Action::Answer(Answer { epoch: 7, order, result: Err(why.into()) })
 }
 
 fn done(order: u64) -> Action {

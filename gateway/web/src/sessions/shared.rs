@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use data_encoding::BASE64URL_NOPAD;
+use doldam_client::Cause;
 use doldam_client::{Client, ClientError};
 use doldam_proto::account::check_account;
 use doldam_proto::security::{AccessKey, SESSION_LIFETIME, Secret};
@@ -30,9 +31,6 @@ const ENDING_MAX: usize = 256;
 const UNKNOWN_MAX: usize = 32;
 const COOKIE_PREFIX: &str = "doldam-session-1.";
 const KERBEROS_PREFIX: &str = "doldam-kerberos-1.";
-/// How the namenode's refusal begins for a token, and for a credentials file from Kerberos.
-const LIMITED_KEYS: [&str; 2] = ["a token cannot", "a Kerberos sign-in cannot"];
-
 struct Logout {
     key: AccessKey,
     /// Whether this server has accepted the session before.
@@ -101,8 +99,8 @@ pub(super) async fn start(client: &Client, user: &str) -> Result<Option<String>,
             return Ok(Some(format!("{COOKIE_PREFIX}{}", BASE64URL_NOPAD.encode(&cookie))));
         }
         // A token may log in, but a stored session would have the rights of its access key.
-        Ok(Err(ClientError::Unauthenticated { why }))
-            if !LIMITED_KEYS.iter().any(|it| why.starts_with(it)) =>
+        Ok(Err(ClientError::Unauthenticated { why, cause }))
+            if cause != Some(Cause::LimitedKey) =>
         {
             return Err(unauthorized(why));
         }

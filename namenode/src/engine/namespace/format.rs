@@ -24,7 +24,7 @@ pub(super) fn format(
     })?;
     if let Some(existing) = meta::cluster_id(tables)? {
         let why = format!("already contains the namespace of cluster {existing}");
-        return Err(FsError::NotAllowed { path: "/".to_owned(), why }.into());
+        return Err(FsError::NotAllowed { path: "/".to_owned(), why, cause: None }.into());
     }
     let mut set = WriteSet::new(tables);
     meta::put_cluster_id(&mut set, cluster);

@@ -86,7 +86,7 @@ fn enable(
 }
 
 fn refuse(object: impl Into<String>, why: impl Into<String>) -> NamespaceError {
-    FsError::NotAllowed { path: object.into(), why: why.into() }.into()
+    FsError::NotAllowed { path: object.into(), why: why.into(), cause: None }.into()
 }
 
 fn invalid(field: &str, why: impl Into<String>) -> NamespaceError {

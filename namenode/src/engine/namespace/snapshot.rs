@@ -9,6 +9,7 @@ pub(crate) mod versions;
 pub(crate) mod visibility;
 
 use doldam_proto::FsError;
+use doldam_proto::error::Cause;
 use doldam_proto::id::InodeId;
 use doldam_proto::limits::SNAPSHOTS_MAX;
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
@@ -43,7 +44,7 @@ pub(super) fn create(
     let before = totals::require(&txn.set, directory)?;
     if before.snapshots >= SNAPSHOTS_MAX {
         let why = format!("already has {SNAPSHOTS_MAX} snapshots; delete some first");
-        return Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into());
+        return Err(FsError::NotAllowed { path: path.as_str().to_owned(), why, cause: None }.into());
     }
     txn.counters.last_snapshot += 1;
     txn.counters.snapshots += 1;
@@ -162,7 +163,7 @@ pub(super) fn refuse_reserved(path: &FsPath) -> Result<(), FsError> {
 
 fn read_only(path: String) -> FsError {
     let why = format!("{SNAPSHOT_DIR} is reserved for snapshots, which are read-only");
-    FsError::NotAllowed { path, why }
+    FsError::NotAllowed { path, why, cause: None }
 }
 
 /// Turns `NotFound` into a read-only error if `command` tried to change a path inside a snapshot.
@@ -202,7 +203,12 @@ pub(super) fn refuse_with_snapshots(
         return Ok(());
     }
     let why = format!("{} {HAS_SNAPSHOTS}", owner(txn, id, path)?);
-    Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into())
+    Err(FsError::NotAllowed {
+        path: path.as_str().to_owned(),
+        why,
+        cause: Some(Cause::HasSnapshots),
+    }
+    .into())
 }
 
 /// Maximum number of entries examined to find the directory that has the snapshots. All other commands wait meanwhile.

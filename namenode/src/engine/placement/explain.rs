@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use doldam_proto::error::Obstacle;
 use doldam_proto::error::PlacementRejection;
 use doldam_proto::id::NodeId;
 
@@ -78,6 +79,21 @@ impl std::fmt::Display for RefusalReason {
 }
 
 impl RefusalReason {
+    fn obstacle(self) -> Option<Obstacle> {
+        match self {
+            Self::Full { .. } => Some(Obstacle::Full),
+            Self::DiskFailed { .. } => Some(Obstacle::DiskFailed),
+            Self::Suspect | Self::Dead => Some(Obstacle::Offline),
+            Self::Excluded => Some(Obstacle::Excluded),
+            Self::Awaited
+            | Self::Joining
+            | Self::Draining
+            | Self::Maintenance
+            | Self::Holder
+            | Self::NoDisk => None,
+        }
+    }
+
     /// Returns the reason without the details after its colon, for summarizing many nodes.
     fn summary(self) -> String {
         let text = self.to_string();
@@ -161,6 +177,7 @@ pub(crate) fn refusals(
     let refusal = |(node, reason): &(&Node, RefusalReason)| PlacementRejection {
         node: node.identity.label().to_owned(),
         reason: reason.to_string(),
+        obstacles: reason.obstacle().into_iter().collect(),
     };
     let mut refusals: Vec<PlacementRejection> = refused.iter().take(shown).map(refusal).collect();
     if shown < all {
@@ -173,7 +190,9 @@ pub(crate) fn refusals(
         let reasons: Vec<String> =
             rest.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         let (node, reason) = (format!("{} more", all - shown), reasons.join(", "));
-        refusals.push(PlacementRejection { node, reason });
+        let obstacles =
+            refused[shown..].iter().filter_map(|(_, reason)| reason.obstacle()).collect();
+        refusals.push(PlacementRejection { node, reason, obstacles });
     }
     refusals
 }

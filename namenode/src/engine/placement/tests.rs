@@ -159,7 +159,7 @@ fn a_placement_error_lists_the_first_rejected_nodes_and_summarizes_the_rest() {
     let (none, mut rng) = (Reserved::default(), SeededRng::new(0));
     let refusals = place(&RackAware, &cluster, &none, &request, &mut rng).unwrap_err();
     assert_eq!((refusals[0].node.as_str(), refusals[14].node.as_str()), ("h1:1", "h15:1"));
-    let PlacementRejection { node, reason } = &refusals[15];
+    let PlacementRejection { node, reason, .. } = &refusals[15];
     assert_eq!((refusals.len(), node.as_str()), (16, "25 more"));
     assert_eq!(reason, "23 full, 2 excluded by the writer");
     let error = FsError::NoDatanodes { path: "/f".to_owned(), refusals, shortage: None };

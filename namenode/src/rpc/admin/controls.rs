@@ -136,7 +136,7 @@ impl Controls {
                 "{} is uploading it and has flushed nothing, so no data would remain",
                 write.holder
             );
-            return Err(FsError::NotAllowed { path: request.path, why });
+            return Err(FsError::NotAllowed { path: request.path, why, cause: None });
         }
         tracing::warn!(
             path = write.path,

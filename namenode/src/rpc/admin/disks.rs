@@ -54,7 +54,8 @@ impl NodeAdmin {
         check_text("path", &path)?;
         let node = find(&self.cluster_state.cluster(), &node)?.clone();
         let address = node.to_address();
-        let refuse = |why| FsError::NotAllowed { path: format!("{path} on {address}"), why };
+        let refuse =
+            |why| FsError::NotAllowed { path: format!("{path} on {address}"), why, cause: None };
         let (order_id, result) = self.disk_orders.begin(address.id);
         let kind = Some(order::Kind::Disk(wire::DiskOrder { path: path.clone(), drain }));
         let order =

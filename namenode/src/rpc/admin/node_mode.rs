@@ -192,6 +192,7 @@ impl NodeAdmin {
                 return Err(FsError::NotAllowed {
                     path: describe(&self.cluster_state.cluster(), node),
                     why,
+                    cause: None,
                 });
             }
             match last {
@@ -233,7 +234,7 @@ impl NodeAdmin {
              give these files{example} the policy `{instead}`, or force it to accept fewer tolerated failures",
             stripe.scheme
         );
-        Err(FsError::NotAllowed { path: describe(&cluster, node), why }.into())
+        Err(FsError::NotAllowed { path: describe(&cluster, node), why, cause: None }.into())
     }
 }
 

@@ -36,7 +36,7 @@ impl NodeAdmin {
         let address = node.to_address();
         // This lock keeps the datanode from registering, so it stays offline after the check below.
         let _claim = self.admission.claims.lock(node.identity.uuid, &node.identity.address)?;
-        let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };
+        let refuse = |why| FsError::NotAllowed { path: address.to_string(), why, cause: None };
         check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
         let open = self.reports.open_blocks_on(id, false).await?.count;
         let read = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count));

@@ -128,7 +128,11 @@ impl NodeAdmin {
                 && !leaving.contains(&node.identity.id)
                 && (node.mode.is_in_service() || kept.contains(&node.identity.id.0))
         });
-        let refuse = |why| FsError::NotAllowed { path: "the remaining datanodes".to_owned(), why };
+        let refuse = |why| FsError::NotAllowed {
+            path: "the remaining datanodes".to_owned(),
+            why,
+            cause: None,
+        };
         let count = homes.len();
         let wanted = self.config.default_replication as usize;
         if count < wanted {

@@ -80,6 +80,7 @@ impl Files {
                 return Err(FsError::NotAllowed {
                     path: "bucket".to_owned(),
                     why: token_cannot("allow public reads"),
+                    cause: None,
                 });
             }
             Some(ObjectChange::ExpireUploads(_) | ObjectChange::ExpireFile(_)) => {

@@ -153,7 +153,8 @@ impl Locator {
         request: &wire::LocateStripeRequest,
         enrolled: Option<NodeId>,
     ) -> Result<(), FsError> {
-        let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
+        let refuse =
+            |why: String| FsError::NotAllowed { path: "block token".to_owned(), why, cause: None };
         let token =
             self.tokens.verify_token(&request.token).map_err(|error| refuse(error.to_string()))?;
         let claims = token.claims();

@@ -38,7 +38,7 @@ pub(in crate::rpc) async fn summarize(
                 let status = view::stat(tables, directory)?;
                 if lacks_summary(&status) {
                     let why = "specify one of these snapshots".to_owned();
-                    return Err(FsError::NotAllowed { path: status.path, why }.into());
+                    return Err(FsError::NotAllowed { path: status.path, why, cause: None }.into());
                 }
                 totals = Some(status.below.unwrap_or_default());
             }

@@ -120,7 +120,8 @@ impl BlockTokens {
         caller: &Caller,
         token: &Bytes,
     ) -> Result<Bytes, FsError> {
-        let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
+        let refuse =
+            |why: String| FsError::NotAllowed { path: "block token".to_owned(), why, cause: None };
         let token = self
             .verify_token(token)
             .map_err(|error| refuse(format!("{error}; open the file again")))?;

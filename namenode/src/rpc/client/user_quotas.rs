@@ -39,7 +39,7 @@ impl Files {
                 .is_none()
         {
             let why = "it does not exist; create it with `doldam admin user create`".to_owned();
-            return Err(FsError::NotAllowed { path: format!("user {user}"), why });
+            return Err(FsError::NotAllowed { path: format!("user {user}"), why, cause: None });
         }
         let (asked, _) = request_of(caller, request)?;
         self.begin_census().await?;

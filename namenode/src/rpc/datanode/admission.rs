@@ -89,9 +89,11 @@ impl Admission {
         let path = format!("datanode at {}", claim.address);
         let reason = described.reason;
         Err(match refusal.confirmed_at {
-            Some(_) => {
-                FsError::NotAllowed { path, why: format!("{reason}; {}", described.next_step) }
-            }
+            Some(_) => FsError::NotAllowed {
+                path,
+                why: format!("{reason}; {}", described.next_step),
+                cause: None,
+            },
             None => FsError::Unavailable {
                 why: format!("the {path} is refused until the other process is gone: {reason}"),
             },

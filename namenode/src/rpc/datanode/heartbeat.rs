@@ -8,6 +8,7 @@ use doldam_proto::digest::{ChainingValue, FileDigest, VALUE_BYTES};
 use doldam_proto::fault::Fault;
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId, bucket_of};
 use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_proto::limits::is_unsupported_version;
 use doldam_proto::limits::{
     BLOCK_BYTES_MAX, DATA_DIRECTORIES_MAX, GROUP_BYTES, RECOVERY_ORDERS_FROM, REPORT_BUCKETS,
 };
@@ -24,9 +25,6 @@ use crate::engine::repair::{Event, OrderEnd};
 /// The maximum number of blocks that are looked up for one draining volume.
 const HELD_BLOCKS_MAX: usize = 5;
 
-/// The oldest release of a datanode that this namenode accepts.
-const RELEASE_MIN: [u32; 3] = [0, 1, 2];
-
 /// The validated contents of a heartbeat.
 #[derive(Debug)]
 pub(in crate::rpc) struct Report {
@@ -41,14 +39,11 @@ pub(in crate::rpc) struct Report {
 /// Refuses the registration of a datanode that is too old. If only its heartbeats were refused, it would keep
 /// registering, and would never be declared dead.
 pub(in crate::rpc) fn check_release(version: &str) -> Result<(), FsError> {
-    let numbers: Result<Vec<u32>, _> = version.split('.').map(str::parse).collect();
-    if numbers.is_ok_and(|numbers| numbers[..] < RELEASE_MIN[..]) { Err(too_old()) } else { Ok(()) }
+    if is_unsupported_version(version) { Err(too_old()) } else { Ok(()) }
 }
 
 fn too_old() -> FsError {
-    let [major, minor, patch] = RELEASE_MIN;
-    let why = format!("its release is too old; upgrade it to {major}.{minor}.{patch} or later");
-    FsError::NotAllowed { path: "datanode".to_owned(), why }
+    FsError::needs_upgrade("datanode")
 }
 
 /// Validates a heartbeat from `node`. `wall_ms` is the namenode's wall-clock time when the heartbeat arrived.

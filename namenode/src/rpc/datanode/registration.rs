@@ -73,7 +73,7 @@ impl Registrar {
         }
         let why = "it did not present the certificate of the datanode that its data directories belong to; restore its \
                    `security` directory, or revoke it and restart it with a new join token";
-        Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() })
+        Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned(), cause: None })
     }
 
     /// Refuses a datanode that has followed a newer history of this cluster. A lone namenode then also stops.
@@ -100,7 +100,7 @@ impl Registrar {
         } else {
             return Ok(());
         };
-        Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() })
+        Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned(), cause: None })
     }
 
     pub(super) async fn register(

@@ -139,7 +139,11 @@ impl RestoreGuard {
         let offline = state.cluster().nodes().filter(|node| !node.standing().is_live()).count();
         if offline > 0 && state.repair().counts.missing > 0 {
             let why = format!("their parity may be on offline datanodes ({offline})");
-            return Err(FsError::NotAllowed { path: "missing blocks".to_owned(), why });
+            return Err(FsError::NotAllowed {
+                path: "missing blocks".to_owned(),
+                why,
+                cause: None,
+            });
         }
         let is_offering = |node: &Node| node.standing().is_live() && node.load.offers_parity;
         let are_offering = state.cluster().nodes().any(is_offering);

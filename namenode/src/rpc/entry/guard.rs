@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
+use doldam_proto::error::Cause;
 use doldam_proto::error::status::unauthenticated;
 use doldam_proto::security::{
     ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey, JoinToken, NAMENODE_USER, REVOKED_KEY, ServerRole,
@@ -157,11 +158,11 @@ pub(in crate::rpc) enum Refusal {
 }
 
 fn certain(why: &str) -> Refusal {
-    Refusal::Certain(unauthenticated(why))
+    Refusal::Certain(unauthenticated(why, None))
 }
 
 fn by_state(why: &str) -> Refusal {
-    Refusal::ByState(unauthenticated(why))
+    Refusal::ByState(unauthenticated(why, None))
 }
 
 /// Checks the credentials of one call.
@@ -253,6 +254,8 @@ impl Guard<'_> {
                 || (key.is_kerberos_login() && SIGN_IN_CALLS.contains(&method));
             key.is_session && !is_allowed
         });
+        let is_token_or_kerberos =
+            has_token || limited.is_some_and(PresentedKey::is_kerberos_login);
         let why = if has_token {
             token_cannot(what)
         } else if let Some(key) = limited {
@@ -262,7 +265,8 @@ impl Guard<'_> {
             return Ok(&extensions.get::<User>().expect("`user` has stored the caller").caller);
         };
         session.note_authenticated();
-        Err(certain(&why))
+        let cause = is_token_or_kerberos.then_some(Cause::LimitedKey);
+        Err(Refusal::Certain(unauthenticated(&why, cause)))
     }
 
     fn superuser(&mut self, session: &Session, what: &str) -> Result<(), Refusal> {
@@ -382,13 +386,13 @@ impl Guard<'_> {
     }
 }
 
-/// Explains that `what` needs an access key. The web UI's login recognizes a token by the first three words.
+/// Explains that `what` needs an access key.
 pub(in crate::rpc) fn token_cannot(what: &str) -> String {
     format!("a token cannot {what}; use `doldam` with a credentials file")
 }
 
 fn revoked() -> Refusal {
-    let mut status = unauthenticated(INVALID_SERVER_KEY);
+    let mut status = unauthenticated(INVALID_SERVER_KEY, None);
     status.metadata_mut().insert(REVOKED_KEY, AsciiMetadataValue::from_static("true"));
     Refusal::ByState(status)
 }

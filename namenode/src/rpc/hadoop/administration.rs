@@ -57,7 +57,10 @@ impl Invocation<'_> {
         let saved =
             Box::pin(Schedule::save(&context.config, &context.driver, &context.seams)).await;
         let failed = |why| {
-            Refusal::of_class(class::IO, FsError::NotAllowed { path: "backup".to_owned(), why })
+            Refusal::of_class(
+                class::IO,
+                FsError::NotAllowed { path: "backup".to_owned(), why, cause: None },
+            )
         };
         let path = saved.map_err(|cause| failed(with_causes(&*cause)))?;
         info!(path = %path.display(), "saved the namespace");

@@ -315,5 +315,6 @@ fn not_of_pipeline(node: u32) -> FsError {
     FsError::NotAllowed {
         path: format!("datanode {node}"),
         why: "it is not in the block's pipeline".to_owned(),
+        cause: None,
     }
 }

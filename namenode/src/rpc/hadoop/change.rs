@@ -3,6 +3,7 @@
 use doldam_hadoop::exception::{check_writable, class, class_of};
 use doldam_hadoop::wire;
 use doldam_proto::FsError;
+use doldam_proto::error::Cause;
 use doldam_proto::path::FsPath;
 use doldam_proto::trash::hadoop_trash_user;
 use doldam_proto::wire::command::Change;
@@ -30,7 +31,7 @@ const MINUS_ONE: u64 = u64::MAX;
 
 /// Returns whether a delete or a rename failed because the directory has snapshots.
 fn has_snapshots(error: &FsError) -> bool {
-    matches!(error, FsError::NotAllowed { why, .. } if why.ends_with(view::HAS_SNAPSHOTS))
+    error.cause() == Some(Cause::HasSnapshots)
 }
 
 /// Returns whether a delete or a rename failed because it targets the root or moves a directory into itself.

@@ -309,7 +309,7 @@ impl Connection {
     fn audit(&self, refusal: &Exception, key: Option<PresentedKey>) {
         if ![class::STANDBY, class::RETRIABLE].contains(&refusal.class.as_str()) {
             let origin = Origin { key, client: self.peer.to_string(), ..Origin::default() };
-            self.entry.refused_hadoop(origin, &unauthenticated(&refusal.message));
+            self.entry.refused_hadoop(origin, &unauthenticated(&refusal.message, None));
         }
     }
 

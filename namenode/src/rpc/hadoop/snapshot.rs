@@ -82,6 +82,7 @@ impl Invocation<'_> {
             let too_many = || FsError::NotAllowed {
                 path: "/".to_owned(),
                 why: format!("more than {SNAPSHOTTABLE_MAX} directories are snapshottable"),
+                cause: None,
             };
             let mut directories = Vec::new();
             for (status, snapshots) in view::snapshottable(tables, &self.caller, SNAPSHOTTABLE_MAX)?
@@ -113,7 +114,10 @@ impl Invocation<'_> {
             return self.list_as_snapshottable(request.path, false).await;
         }
         let why = format!("it {}", view::HAS_SNAPSHOTS);
-        Err(Refusal::of_class(class::SNAPSHOT, FsError::NotAllowed { path: request.path, why }))
+        Err(Refusal::of_class(
+            class::SNAPSHOT,
+            FsError::NotAllowed { path: request.path, why, cause: None },
+        ))
     }
 
     pub(super) async fn create_snapshot(

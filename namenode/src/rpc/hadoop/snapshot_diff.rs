@@ -57,7 +57,7 @@ impl Invocation<'_> {
             if found.len() > REPORT_MAX {
                 let why =
                     format!("has more than {REPORT_MAX} differences; use `doldam snapshot diff`");
-                return Err(FsError::NotAllowed { path, why }.into());
+                return Err(FsError::NotAllowed { path, why, cause: None }.into());
             }
         }
         let entry = |difference: Difference| {

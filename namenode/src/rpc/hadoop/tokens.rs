@@ -59,7 +59,8 @@ impl Pipelines {
     /// Verifies a signed token for [`Purpose::Resume`], and returns its user and its content. Its expiry does not
     /// matter, because it is valid for only one generation stamp.
     pub(super) fn resume_token(&self, signed: &Bytes) -> Result<(String, BlockToken), FsError> {
-        let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
+        let refuse =
+            |why: String| FsError::NotAllowed { path: "block token".to_owned(), why, cause: None };
         let token = self.tokens.verify_token(signed).map_err(|error| refuse(error.to_string()))?;
         let AccessClaims { user, hadoop, .. } = token.claims();
         match BlockToken::decode(hadoop.clone()) {

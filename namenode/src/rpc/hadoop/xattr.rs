@@ -7,6 +7,7 @@ use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
 use doldam_hadoop::wire::xattr::Namespace;
 use doldam_proto::FsError;
+use doldam_proto::error::Cause;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{RemoveXattrCommand, SetXattrCommand, Xattr, XattrMode};
 
@@ -30,12 +31,12 @@ fn to_wire(xattr: &Xattr) -> wire::Xattr {
 /// Converts an error to the exception that HDFS reports. `absent` is its message if the attribute does not exist.
 fn refusal(error: FsError, absent: &str) -> Refusal {
     match &error {
-        FsError::XattrRefused { name, why, .. } if why == "already exists" => {
+        FsError::XattrRefused { name, why, cause: Some(Cause::XattrExists), .. } => {
             let message =
                 format!("XAttr: {} {why}. The REPLACE flag must be specified.", own_name(name));
             Refusal::saying(class::IO, message, error)
         }
-        FsError::XattrRefused { why, .. } if why == "does not exist" => {
+        FsError::XattrRefused { cause: Some(Cause::XattrMissing), .. } => {
             Refusal::saying(class::IO, absent, error)
         }
         _ => or_not_found(error),
@@ -70,8 +71,12 @@ impl Invocation<'_> {
             return Ok(name);
         }
         let message = format!("User doesn't have permission for xattr: {name}");
-        let cause =
-            FsError::XattrRefused { path: path.to_owned(), name, why: "is reserved".to_owned() };
+        let cause = FsError::XattrRefused {
+            path: path.to_owned(),
+            name,
+            why: "is reserved".to_owned(),
+            cause: None,
+        };
         Err(Refusal::saying(class::ACCESS_CONTROL, message, cause))
     }
 
@@ -126,7 +131,7 @@ impl Invocation<'_> {
                 return Err(Refusal::saying(
                     class::XATTR_NOT_FOUND,
                     message,
-                    FsError::XattrRefused { path, name, why },
+                    FsError::XattrRefused { path, name, why, cause: Some(Cause::XattrMissing) },
                 ));
             };
             if !xattrs.contains(&found) {

@@ -87,7 +87,7 @@ async fn a_client_that_would_misread_a_response_is_told_to_upgrade() {
         answer(client.locate(part).await).unwrap_err(),
         answer(client.list_parts(wire::ListPartsRequest::default()).await).unwrap_err(),
     ] {
-        assert!(refusal.to_string().contains("too old for this call; upgrade it"), "{refusal}");
+        assert!(refusal.to_string().contains("too old; upgrade it"), "{refusal}");
     }
     server.stop().await;
 }

@@ -166,7 +166,7 @@ async fn a_drain_for_which_too_few_nodes_are_left_is_refused_unless_it_is_forced
     let mut second = FakeDatanode::join(&server, 2).await;
     server.file("/f", &mut [&mut first, &mut second]).await;
     let refusal = server.decide("1", NodeMode::Draining).await.unwrap_err();
-    let FsError::NotAllowed { path, why } = refusal else { panic!("{refusal:?}") };
+    let FsError::NotAllowed { path, why, .. } = refusal else { panic!("{refusal:?}") };
     assert_eq!(path, "datanode 1 (h1:9000)");
     assert!(
         why.contains("2 replicas") && why.contains("1 other datanodes are in service"),

@@ -352,6 +352,20 @@ async fn connect(
     Ok(Box::new(TlsStream(stream.into())))
 }
 
+/// The reason why a client rejected a server's certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BadCertificate(String);
+
+impl BadCertificate {
+    /// Returns whether a rejected certificate is among the causes of `error`.
+    pub fn is_cause_of(error: &(dyn std::error::Error + 'static)) -> bool {
+        std::iter::successors(Some(error), |error| (*error).source())
+            .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref())
+            .any(<dyn std::error::Error + Send + Sync>::is::<Self>)
+    }
+}
+
 /// Replaces a certificate error with a message that tells the operator how to fix it.
 fn explain(error: io::Error, expected: &str) -> io::Error {
     use CertificateError as Cause;
@@ -360,7 +374,7 @@ fn explain(error: io::Error, expected: &str) -> io::Error {
     else {
         return error;
     };
-    io::Error::other(match cause {
+    io::Error::other(BadCertificate(match cause {
         Cause::UnknownIssuer | Cause::BadSignature => {
             "the server's certificate is not from this cluster's CA; check the address, and that the credentials or \
              the join token are for this cluster"
@@ -376,5 +390,5 @@ fn explain(error: io::Error, expected: &str) -> io::Error {
             "the server's certificate has expired or is not valid yet; check the clocks of both machines".to_owned()
         }
         other => format!("the server's certificate is invalid: {other}"),
-    })
+    }))
 }

@@ -20,7 +20,7 @@ async fn shutdown_waits_for_work_in_progress() {
     });
     assert_eq!(tasks.shutdown(GRACE).await, Ok(()));
     assert_eq!(is_finished.try_recv(), Ok(()));
-    assert_eq!(tasks.first_failure(), None);
+    assert!(tasks.first_failure().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -28,8 +28,7 @@ async fn a_panic_in_a_critical_task_stops_the_server_and_is_remembered() {
     let tasks = BackgroundTasks::default();
     tasks.spawn_critical::<_, Infallible>("scrubber", async { panic!("a bug") });
     tasks.stopping().cancelled().await;
-    let failure = TaskFailure { name: "scrubber".to_owned(), cause: "panicked".to_owned() };
-    assert_eq!(tasks.first_failure(), Some(failure));
+    assert_eq!(tasks.first_failure().unwrap().to_string(), "scrubber: panicked");
     assert_eq!(tasks.shutdown(GRACE).await, Ok(()));
 }
 

@@ -27,7 +27,7 @@ fn reached(address: &str) -> Probe {
 }
 
 fn failed(address: &str, step: ProbeStep) -> Probe {
-    let failure = Some(ProbeFailure { step, cause: "so".to_owned() });
+    let failure = Some(ProbeFailure { step, cause: "so".to_owned(), is_unauthenticated: false });
     Probe { failure, ..reached(address) }
 }
 

@@ -100,7 +100,7 @@ impl ResolvedPath {
 
 pub(super) fn not_public(what: &str) -> FsError {
     let why = "anonymous clients can only read the current files of public buckets".to_owned();
-    FsError::NotAllowed { path: what.to_owned(), why }
+    FsError::NotAllowed { path: what.to_owned(), why, cause: None }
 }
 
 /// Returns the first `depth` components of `path`.

@@ -140,7 +140,7 @@ impl Target<'_> {
     }
 
     pub(super) fn not_allowed(&self, why: String) -> NamespaceError {
-        FsError::NotAllowed { path: self.path.to_string(), why }.into()
+        FsError::NotAllowed { path: self.path.to_string(), why, cause: None }.into()
     }
 
     /// Returns the path of `entry` for an error message, or only its name if the store fails.

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use doldam_proto::FsError;
+use doldam_proto::error::Cause;
 use doldam_proto::id::InodeId;
 use doldam_proto::limits::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XATTRS_MAX};
 use doldam_proto::path::FsPath;
@@ -53,10 +54,14 @@ pub(crate) fn set(
     let is_there = xattrs::get(&txn.set, inode, &command.name)?.is_some();
     match (command.mode(), is_there) {
         (XattrMode::Create, true) => {
-            return Err(refused(&path, &command.name, "already exists").into());
+            return Err(
+                refused(&path, &command.name, "already exists", Some(Cause::XattrExists)).into()
+            );
         }
         (XattrMode::Replace, false) => {
-            return Err(refused(&path, &command.name, "does not exist").into());
+            return Err(
+                refused(&path, &command.name, "does not exist", Some(Cause::XattrMissing)).into()
+            );
         }
         (_, true) => {}
         (_, false) => {
@@ -64,7 +69,7 @@ pub(crate) fn set(
             link::refuse(path.as_str(), &record)?;
             if record.xattr_count >= XATTRS_MAX {
                 let why = format!("exceeds the limit of {XATTRS_MAX} attributes");
-                return Err(refused(&path, &command.name, &why).into());
+                return Err(refused(&path, &command.name, &why, None).into());
             }
             record.xattr_count += 1;
             inodes::put(&mut txn.set, inode, &record);
@@ -106,7 +111,9 @@ pub(crate) fn remove(
     check_name(&command.name)?;
     let inode = lookup(&txn.set, &path)?;
     if xattrs::get(&txn.set, inode, &command.name)?.is_none() {
-        return Err(refused(&path, &command.name, "does not exist").into());
+        return Err(
+            refused(&path, &command.name, "does not exist", Some(Cause::XattrMissing)).into()
+        );
     }
     xattrs::delete(&mut txn.set, inode, &command.name);
     let mut record = inodes::require(&txn.set, inode)?;
@@ -211,9 +218,9 @@ fn check_name(name: &str) -> Result<(), FsError> {
     Ok(())
 }
 
-fn refused(path: &FsPath, name: &str, why: &str) -> FsError {
+fn refused(path: &FsPath, name: &str, why: &str, cause: Option<Cause>) -> FsError {
     let (path, name) = (path.as_str().to_owned(), name.to_owned());
-    FsError::XattrRefused { path, name, why: why.to_owned() }
+    FsError::XattrRefused { path, name, why: why.to_owned(), cause }
 }
 
 #[cfg(test)]

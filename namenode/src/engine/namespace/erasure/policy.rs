@@ -166,7 +166,7 @@ pub(super) fn set(
     if let Some(file) = &mut record.file {
         if scheme.is_some_and(|scheme| scheme != Scheme::Replicated) {
             let why = "it is a file; set the policy on a directory".to_owned();
-            return Err(FsError::NotAllowed { path: path.to_string(), why }.into());
+            return Err(FsError::NotAllowed { path: path.to_string(), why, cause: None }.into());
         }
         file.keeps_replicas = scheme.is_some();
         inodes::put(&mut txn.set, id, &record);

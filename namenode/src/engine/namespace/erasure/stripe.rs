@@ -91,7 +91,7 @@ pub(super) fn update(
 }
 
 pub(super) fn refusal(id: InodeId, why: &str) -> NamespaceError {
-    FsError::NotAllowed { path: format!("stripe {id}"), why: why.to_owned() }.into()
+    FsError::NotAllowed { path: format!("stripe {id}"), why: why.to_owned(), cause: None }.into()
 }
 
 /// Returns a stripe that must be in `state`, and must not be waiting to be dissolved.

@@ -136,9 +136,12 @@ pub(super) fn delete(
             refuse_with_snapshots(txn, id, path)?;
             if txn.follows(Rules::Applications) && is_deliberate(txn, id, &record)? {
                 let why = "it has a quota, a policy or its own permissions; delete it with `doldam rmdir`";
-                return Err(
-                    FsError::NotAllowed { path: path.to_string(), why: why.to_owned() }.into()
-                );
+                return Err(FsError::NotAllowed {
+                    path: path.to_string(),
+                    why: why.to_owned(),
+                    cause: None,
+                }
+                .into());
             }
         }
         (Some(_), true) | (None, _) => return Err(not_found(path).into()),

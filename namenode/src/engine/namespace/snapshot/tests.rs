@@ -214,8 +214,9 @@ fn snapshots_are_read_only_and_prevent_deleting_their_directory() {
     world.mkdir("/d/e");
     world.write_file("/d/e/f", &[5]);
     world.request(1, snapshot("/d/e", "s")).unwrap();
-    let not_allowed =
-        |path: &str| Err(FsError::NotAllowed { path: path.to_owned(), why: String::new() });
+    let not_allowed = |path: &str| {
+        Err(FsError::NotAllowed { path: path.to_owned(), why: String::new(), cause: None })
+    };
     for (change, text) in [
         (delete("/d", true), "/d"),
         (delete("/d/e", true), "/d/e"),

@@ -126,7 +126,7 @@ fn is_directory(path: &str) -> FsError {
 }
 
 fn not_allowed(path: &str) -> FsError {
-    FsError::NotAllowed { path: path.to_owned(), why: String::new() }
+    FsError::NotAllowed { path: path.to_owned(), why: String::new(), cause: None }
 }
 
 fn mismatch(block: u64, generation: u64) -> FsError {

@@ -504,7 +504,7 @@ pub(crate) fn without_why(error: FsError) -> FsError {
     let empty = String::new;
     match error {
         FsError::InvalidArgument { field, .. } => FsError::InvalidArgument { field, why: empty() },
-        FsError::NotAllowed { path, .. } => FsError::NotAllowed { path, why: empty() },
+        FsError::NotAllowed { path, .. } => FsError::NotAllowed { path, why: empty(), cause: None },
         FsError::BlockMismatch { block, generation, .. } => {
             FsError::BlockMismatch { block, generation, why: empty() }
         }

@@ -20,7 +20,7 @@ pub(crate) fn delete(
     let path = parse(&command.path)?;
     let Some(place) = place(&txn.set, &path)? else {
         let why = "the root directory cannot be deleted".to_owned();
-        return Err(FsError::NotAllowed { path: "/".to_owned(), why }.into());
+        return Err(FsError::NotAllowed { path: "/".to_owned(), why, cause: None }.into());
     };
     let inode =
         children::get(&txn.set, place.parent, place.name)?.ok_or_else(|| not_found(&path))?;

@@ -45,7 +45,7 @@ pub(crate) fn provide(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
                 "this trash does not belong to {}; ask a superuser to change its owner",
                 caller.user
             );
-            return Err(FsError::NotAllowed { path: trash.to_string(), why }.into());
+            return Err(FsError::NotAllowed { path: trash.to_string(), why, cause: None }.into());
         }
         return Ok(());
     }

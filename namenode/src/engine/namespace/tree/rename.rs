@@ -28,7 +28,11 @@ pub(crate) fn rename(
     let to_path = parse(&command.to)?;
     refuse_reserved(&to_path)?;
     let root = |why: &str| {
-        NamespaceError::from(FsError::NotAllowed { path: "/".to_owned(), why: why.to_owned() })
+        NamespaceError::from(FsError::NotAllowed {
+            path: "/".to_owned(),
+            why: why.to_owned(),
+            cause: None,
+        })
     };
     let Some(from) = place(&txn.set, &from_path)? else {
         return Err(root("the root directory cannot be renamed"));
@@ -41,7 +45,9 @@ pub(crate) fn rename(
     let mut record = inodes::require(&txn.set, inode)?;
     if record.file.is_none() && to_path.starts_with(&from_path) {
         let why = format!("a directory cannot be moved into itself, to {to_path}");
-        return Err(FsError::NotAllowed { path: from_path.as_str().to_owned(), why }.into());
+        return Err(
+            FsError::NotAllowed { path: from_path.as_str().to_owned(), why, cause: None }.into()
+        );
     }
     let Some(to) = place(&txn.set, &to_path)? else {
         return Err(root("the root directory cannot be replaced"));

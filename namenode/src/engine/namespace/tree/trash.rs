@@ -39,7 +39,7 @@ pub(crate) fn trash(
     let path = parse(&command.path)?;
     let refuse = |why: &str| {
         let (path, why) = (path.as_str().to_owned(), why.to_owned());
-        NamespaceError::from(FsError::NotAllowed { path, why })
+        NamespaceError::from(FsError::NotAllowed { path, why, cause: None })
     };
     let Some(from) = place(&txn.set, &path)? else {
         return Err(refuse("the root directory cannot be deleted"));
@@ -89,7 +89,7 @@ fn trash_directory_for(
     if is_strict && inodes::require(&txn.set, home_id)?.owner != user {
         let why =
             format!("this trash does not belong to {user}; ask a superuser to change its owner");
-        return Err(FsError::NotAllowed { path: home.as_str().to_owned(), why }.into());
+        return Err(FsError::NotAllowed { path: home.as_str().to_owned(), why, cause: None }.into());
     }
     let age = meta::trash_ms(&txn.set)?;
     let mut name = calendar::from_millis(txn.time_ms).format("%FT%H%M%SZ").to_string();

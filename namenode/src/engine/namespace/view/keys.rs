@@ -173,7 +173,8 @@ impl Walk<'_> {
         denial.unwrap_or_else(|| {
             let top = base.split('/').next().unwrap_or_default();
             let why = "a path below it is too long to be listed; shorten that path".to_owned();
-            FsError::NotAllowed { path: format!("{}/{top}", self.bucket_path), why }.into()
+            FsError::NotAllowed { path: format!("{}/{top}", self.bucket_path), why, cause: None }
+                .into()
         })
     }
 

@@ -119,7 +119,7 @@ fn walk_at(
             Place::Now(inode) => walk_from(tables, path, || Ok(inode), start, max),
             Place::Snapshots(_) => {
                 let why = "specify the snapshot to traverse".to_owned();
-                Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into())
+                Err(FsError::NotAllowed { path: path.as_str().to_owned(), why, cause: None }.into())
             }
         };
     }

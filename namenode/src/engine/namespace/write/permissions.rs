@@ -205,7 +205,7 @@ fn limited_to_mode(
                  read the source, or delete the file first",
                 old.owner
             );
-            return Err(FsError::NotAllowed { path: old.name, why });
+            return Err(FsError::NotAllowed { path: old.name, why, cause: None });
         }
     }
     Ok(old)

@@ -19,7 +19,7 @@ use crate::security::kerberos::commit;
 use crate::security::kerberos::policy::Policy;
 
 fn refuse(why: impl Into<String>) -> FsError {
-    FsError::NotAllowed { path: "delegation token".to_owned(), why: why.into() }
+    FsError::NotAllowed { path: "delegation token".to_owned(), why: why.into(), cause: None }
 }
 
 /// Checks that `key` is a Kerberos login. If a token sufficed, its holder could keep access forever.

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use doldam_kerberos::{Principal, SKEW_MS_MAX};
+use doldam_proto::error::Cause;
 use doldam_proto::error::status::unauthenticated;
 use doldam_proto::security::derived_key::KEY_ID_BYTES;
 use doldam_proto::security::{AccessKey, SESSION_LIFETIME};
@@ -38,7 +39,11 @@ enum Failure {
 }
 
 fn refused(why: &str) -> Failure {
-    Failure::Refused(unauthenticated(why))
+    Failure::Refused(unauthenticated(why, None))
+}
+
+fn ended(why: &str) -> Failure {
+    Failure::Refused(unauthenticated(why, Some(Cause::KerberosLoginEnded)))
 }
 
 impl From<FsError> for Failure {
@@ -219,7 +224,7 @@ impl Logins {
     }
 
     fn check_login_key(&self, text: &str) -> Result<Proven, Failure> {
-        let unknown = || refused("the Kerberos login is unknown or has ended; log in again");
+        let unknown = || ended("the Kerberos login is unknown or has ended; log in again");
         let key: AccessKey = text.parse().map_err(|_| unknown())?;
         let known = KnownKey::find(&self.gate, &key)?.ok_or_else(unknown)?;
         // A key for one of a proxy user's clients must not lead back to that proxy user.
@@ -258,7 +263,7 @@ impl Logins {
         }
         let command = AddToken { token: Some(wanted.clone()), authenticator };
         commit(&self.driver, Change::AddToken(command)).await?;
-        self.stored_sign_in(&wanted).await?.ok_or_else(|| refused(LOGIN_ENDED))
+        self.stored_sign_in(&wanted).await?.ok_or_else(|| ended(LOGIN_ENDED))
     }
 
     async fn stored_sign_in(&self, wanted: &TokenRecord) -> Result<Option<TokenRecord>, FsError> {

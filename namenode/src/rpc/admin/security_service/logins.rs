@@ -68,7 +68,7 @@ impl Logins {
             .is_some_and(|hash| hash != signer.hash())
         {
             let path = format!("user {}", key.user);
-            return Err(FsError::NotAllowed { path, why: LOGIN_ENDED.to_owned() });
+            return Err(FsError::NotAllowed { path, why: LOGIN_ENDED.to_owned(), cause: None });
         }
         Ok(signer)
     }

@@ -90,7 +90,7 @@ pub(super) fn describe(change: &Change) -> Vec<String> {
 }
 
 fn refuse(object: &str, why: impl Into<String>) -> FsError {
-    FsError::NotAllowed { path: object.to_owned(), why: why.into() }
+    FsError::NotAllowed { path: object.to_owned(), why: why.into(), cause: None }
 }
 
 /// Reports and changes the security settings, users and servers.

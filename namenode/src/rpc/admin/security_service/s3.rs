@@ -107,9 +107,10 @@ impl Logins {
             .await;
         let (result, failure) = match checked.map(Response::into_inner) {
             Ok(SignIn::Genuine(response)) => (Ok(response), None),
-            Ok(SignIn::WrongSignature) => {
-                (Ok(wire::SignInResponse::default()), Some(unauthenticated("wrong signature")))
-            }
+            Ok(SignIn::WrongSignature) => (
+                Ok(wire::SignInResponse::default()),
+                Some(unauthenticated("wrong signature", None)),
+            ),
             Ok(SignIn::Refused(status)) | Err(status) => (Err(status.clone()), Some(status)),
         };
         if failure.as_ref().is_some_and(|status| status.code() == tonic::Code::Unauthenticated) {
@@ -145,8 +146,9 @@ impl Logins {
                 "needs a permanent key's signature for STS, and at most a day",
             ));
         }
-        let unknown =
-            || Ok(SignIn::Refused(unauthenticated("the access key is unknown or was revoked")));
+        let unknown = || {
+            Ok(SignIn::Refused(unauthenticated("the access key is unknown or was revoked", None)))
+        };
         let Some(id) = S3KeyId::parse(&request.access_key_id) else { return unknown() };
         let signer = self.credential_key().await?;
         let key = KnownKey::with_id(&self.gate, &id.user, &id.key_id).map_err(|_| no_state())?;
@@ -163,6 +165,7 @@ impl Logins {
         } else {
             return Ok(SignIn::Refused(unauthenticated(
                 "the session token is invalid or has expired",
+                None,
             )));
         };
         let verdict = match &request.form_scope {

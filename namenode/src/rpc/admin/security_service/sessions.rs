@@ -26,6 +26,7 @@ pub(super) fn check_change(request: &Request<wire::ManageRequest>) -> Result<(),
                     "a {} cannot make this change; use an access key",
                     if key.kerberos.is_some() { "Kerberos sign-in" } else { "session" }
                 ),
+                cause: None,
             })
         }
         _ => Ok(()),

@@ -86,6 +86,7 @@ impl Placer {
             failed.into_iter().filter_map(|id| cluster.node(id)).map(|node| PlacementRejection {
                 node: node.identity.label().to_owned(),
                 reason: "did not store the block".to_owned(),
+                obstacles: [].into(),
             });
         Err(FsError::NoDatanodes {
             path: write.path,

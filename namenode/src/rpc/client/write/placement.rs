@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use doldam_proto::error::Obstacle;
 use doldam_proto::file::DirectoryPolicy;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::path::FsPath;
@@ -291,14 +292,18 @@ impl Placer {
         let refusal = |node: &NodeId| {
             let known = cluster.address(*node);
             let node_text = known.map_or_else(|| format!("datanode {node}"), |known| known.address);
-            let reason = if bad.contains(node) {
-                "its replica is corrupt, lost or inaccessible"
+            let (reason, obstacle) = if bad.contains(node) {
+                ("its replica is corrupt, lost or inaccessible", Some(Obstacle::BadReplica))
             } else if excluded.contains(&node.0) {
-                "has the data, but the writer excluded it"
+                ("has the data, but the writer excluded it", Some(Obstacle::Excluded))
             } else {
-                "has the data, but is not live"
+                ("has the data, but is not live", None)
             };
-            doldam_proto::error::PlacementRejection { node: node_text, reason: reason.to_owned() }
+            doldam_proto::error::PlacementRejection {
+                node: node_text,
+                reason: reason.to_owned(),
+                obstacles: obstacle.into_iter().collect(),
+            }
         };
         let refusals = holders.iter().chain(bad).map(refusal).collect();
         FsError::NoDatanodes { path: path.to_owned(), refusals, shortage: None }

@@ -67,7 +67,9 @@ impl Entry {
         {
             if is_security_call {
                 let why = "it is not secured; start its namenode with --secure".to_owned();
-                return refuse(FsError::NotAllowed { path: "cluster".to_owned(), why }.into());
+                return refuse(
+                    FsError::NotAllowed { path: "cluster".to_owned(), why, cause: None }.into(),
+                );
             }
             return serve(request);
         }

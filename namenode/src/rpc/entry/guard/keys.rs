@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use doldam_proto::account::NOBODY;
+use doldam_proto::error::Cause;
+use doldam_proto::error::status::unauthenticated;
 use doldam_proto::security::derived_key::Claim;
 use doldam_proto::security::{AccessKey, Secret};
 use doldam_proto::wire::{Caller, KeyRecord, TokenRecord, UserRecord};
@@ -228,13 +230,15 @@ pub(super) fn unknown(gate: &Gate, key: &AccessKey) -> Refusal {
     let expires_ms = Claim::of(key).expires_ms;
     let may_be_stored = expires_ms.abs_diff(now_ms) <= PLAUSIBLE_MS
         && gate.role.peek(security::allows_kerberos) == Some(true);
-    by_state(if !may_be_stored {
-        "the access key is unknown or was revoked"
-    } else if expires_ms <= now_ms {
+    if !may_be_stored {
+        return by_state("the access key is unknown or was revoked");
+    }
+    let why = if expires_ms <= now_ms {
         "the Kerberos login or token has expired; log in again"
     } else {
         "the Kerberos login or token is unknown or was revoked; it may have been cancelled, or not renewed in time"
-    })
+    };
+    Refusal::ByState(unauthenticated(why, Some(Cause::KerberosLoginEnded)))
 }
 
 /// Returns `user` as an authenticated user, unless that user is disabled.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use doldam_proto::FsError;
+use doldam_proto::error::Cause;
 use doldam_proto::file::{DirectoryPolicy, FileStatus};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{
@@ -67,8 +68,12 @@ impl Inode {
     fn set_xattr(&mut self, command: &SetXattrCommand) -> Result<(), FsError> {
         let SetXattrCommand { path, name, value, .. } = command;
         match (command.mode(), self.xattrs.contains_key(name)) {
-            (XattrMode::Create, true) => return Err(refused(path, name, "already exists")),
-            (XattrMode::Replace, false) => return Err(refused(path, name, "does not exist")),
+            (XattrMode::Create, true) => {
+                return Err(refused(path, name, "already exists", Some(Cause::XattrExists)));
+            }
+            (XattrMode::Replace, false) => {
+                return Err(refused(path, name, "does not exist", Some(Cause::XattrMissing)));
+            }
             _ if self.is_link => return Err(not_allowed(path)),
             _ => _ = self.xattrs.insert(name.clone(), value.clone()),
         }
@@ -76,11 +81,11 @@ impl Inode {
     }
 }
 
-fn refused(path: &str, name: &str, why: &str) -> FsError {
+fn refused(path: &str, name: &str, why: &str, cause: Option<Cause>) -> FsError {
     let path = path.to_owned();
     let name = name.to_owned();
     let why = why.to_owned();
-    FsError::XattrRefused { path, name, why }
+    FsError::XattrRefused { path, name, why, cause }
 }
 
 /// The attributes of all current inodes, and their copies from the creation of each snapshot.
@@ -155,7 +160,9 @@ impl Attributes {
             Change::RemoveXattr(command) => {
                 let (path, name) = (&command.path, &command.name);
                 let gone = self.at(model, path)?.xattrs.remove(name);
-                gone.ok_or_else(|| refused(path, name, "does not exist"))?;
+                gone.ok_or_else(|| {
+                    refused(path, name, "does not exist", Some(Cause::XattrMissing))
+                })?;
             }
             other => panic!("{other:?} sets nothing"),
         }

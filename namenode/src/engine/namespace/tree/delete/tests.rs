@@ -34,7 +34,7 @@ fn deleting_a_missing_path_or_the_root_fails() {
     let mut world = World::new();
     let refusal = FsError::NotFound { path: "/none".to_owned() };
     assert_eq!(world.request(1, delete("/none", true)), Err(refusal));
-    let refusal = FsError::NotAllowed { path: "/".to_owned(), why: String::new() };
+    let refusal = FsError::NotAllowed { path: "/".to_owned(), why: String::new(), cause: None };
     assert_eq!(without_why(world.request(1, delete("/", true)).unwrap_err()), refusal);
 }
 

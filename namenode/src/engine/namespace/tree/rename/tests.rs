@@ -62,7 +62,8 @@ fn a_refused_rename_or_a_rename_to_the_same_path_changes_nothing() {
     world.mkdir("/a/b");
     world.write_file("/f", &[1]);
     let not_found = |path| FsError::NotFound { path: text(path) };
-    let not_allowed = |path| FsError::NotAllowed { path: text(path), why: String::new() };
+    let not_allowed =
+        |path| FsError::NotAllowed { path: text(path), why: String::new(), cause: None };
     for (from, to, refusal) in [
         ("/none", "/x", not_found("/none")),
         ("/none", "/none", not_found("/none")),

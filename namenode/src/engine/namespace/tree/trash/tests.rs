@@ -61,7 +61,8 @@ fn a_path_that_cannot_be_deleted_cannot_be_moved_to_the_trash() {
     assert_eq!(refused(&mut world, "/x", true), FsError::NotFound { path: path("/x") });
     let place = move_to_trash(&mut world, "/d");
     for path in ["/", "/.trash", &place] {
-        let expected = FsError::NotAllowed { path: path.to_owned(), why: String::new() };
+        let expected =
+            FsError::NotAllowed { path: path.to_owned(), why: String::new(), cause: None };
         assert_eq!(refused(&mut world, path, true), expected);
     }
     let deep = format!("/{}", "n/".repeat(255));

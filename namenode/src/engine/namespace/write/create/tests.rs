@@ -227,7 +227,7 @@ fn a_namespace_is_formatted_once_and_a_command_must_change_something() {
         cluster_id: Bytes::from(vec![1; 16]),
         is_automatic: false,
     }));
-    let taken = FsError::NotAllowed { path: "/".into(), why: String::new() };
+    let taken = FsError::NotAllowed { path: "/".into(), why: String::new(), cause: None };
     assert_eq!(without_why(refusal.unwrap_err()), taken);
     let refusal = world.own(Change::Format(FormatCommand {
         cluster_id: Bytes::from(vec![1; 15]),
