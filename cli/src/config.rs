@@ -21,7 +21,7 @@ use std::time::Duration;
 use doldam_client::Durability;
 use doldam_datanode::DatanodeConfig;
 use doldam_namenode::NamenodeConfig;
-use doldam_runtime::config::{ByteSize, CONFIG_VARIABLE, ConfigError, find_config, load_toml_with};
+use doldam_runtime::config::{ByteSize, CONFIG_VARIABLE, ConfigError, find_config, load_toml};
 use serde::Deserialize;
 
 use self::gateways::{S3Section, WebSection};
@@ -131,7 +131,7 @@ impl ConfigFile {
         };
         let Some(path) = found else { return Ok(Self::default()) };
         let mut sets_cache_bytes = false;
-        let loaded = load_toml_with(&path, |root| {
+        let loaded = load_toml(&path, |root| {
             sets_cache_bytes =
                 root.get("namenode").is_some_and(|it| it.get_ref().get("cache_bytes").is_some());
             normalize::document(root)

@@ -148,8 +148,7 @@ impl Client {
     pub fn open_object<'a>(&'a self, name: &'a ObjectName) -> Call<'a, (FileReader, ObjectInfo)> {
         Box::pin(async move {
             let (file, info) = OpenFile::open_object(self.inner(), ObjectPath::of(name)?).await?;
-            let info =
-                info.ok_or_else(|| bad_answer("it does not support S3; upgrade the namenodes"))?;
+            let info = info.ok_or_else(|| bad_answer("an object without its description"))?;
             Ok((FileReader::new(file), *info))
         })
     }

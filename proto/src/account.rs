@@ -43,7 +43,7 @@ pub fn check_account(name: &str) -> Result<(), BadAccount> {
     if is_good { Ok(()) } else { Err(BadAccount) }
 }
 
-/// Returns whether `name` has only visible ASCII characters. Releases up to a0d672ed accept no other names.
+/// Returns whether `name` has only visible ASCII characters.
 pub fn is_plain_account(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_graphic())
 }

@@ -188,7 +188,7 @@ async fn invite_namenodes(
     plan: &Plan,
     hosts: Vec<String>,
 ) -> Result<(), CommandError> {
-    let settings = load_toml(Path::new(CONFIG))
+    let settings = load_toml(Path::new(CONFIG), |_| Ok(()))
         .map(shared_settings)
         .map_err(|error| CommandError::request(with_causes(&error), "correct that file"))?;
     let missing = missing_members(session, &plan.namenodes).await?;
@@ -228,7 +228,7 @@ fn read_shared_settings(session: &Session) -> Result<toml::Table, CommandError> 
     let path = path.filter(|_| has_cluster).ok_or_else(|| {
         CommandError::request("no configuration file lists the cluster's namenodes", next_step)
     })?;
-    load_toml(&path)
+    load_toml(&path, |_| Ok(()))
         .map(shared_settings)
         .map_err(|error| CommandError::request(with_causes(&error), next_step))
 }

@@ -204,7 +204,7 @@ fn check_count(value: &Spanned<DeValue<'_>>, max: u32) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use doldam_runtime::config::load_toml_with;
+    use doldam_runtime::config::load_toml;
 
     use super::*;
     use crate::config::ConfigFile;
@@ -212,7 +212,7 @@ mod tests {
     fn load(text: &str) -> Result<String, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
-        let loaded = load_toml_with::<ConfigFile>(file.path(), document);
+        let loaded = load_toml::<ConfigFile>(file.path(), document);
         loaded.map(|it| format!("{it:?}")).map_err(|error| error.to_string())
     }
 

@@ -263,15 +263,11 @@ impl From<wire::Member> for Member {
 
 impl From<wire::GroupView> for Group {
     fn from(view: wire::GroupView) -> Self {
-        let mut group = Self {
+        Self {
             group_id: GroupId::from_slice(&view.group_id).map(|id| id.to_string()),
             term: view.term,
             members: view.members.into_iter().map(Into::into).collect(),
-            failures_tolerated: 0,
-        };
-        // Release a0d672ed reports only which members are reachable.
-        let spare = group.reachable_voters().saturating_sub(group.voters() / 2 + 1);
-        group.failures_tolerated = view.failures_tolerated.unwrap_or(spare as u32);
-        group
+            failures_tolerated: view.failures_tolerated.unwrap_or(0),
+        }
     }
 }

@@ -80,10 +80,6 @@ impl Metadata {
     ) -> Result<BalanceReport, ClientError> {
         let answer = self.call_admin(self.changing("balance"), &method::BALANCE, request);
         let answer = answer.await?;
-        if request.automatic.is_some() && !answer.switched {
-            let why = "the namenode's release has no automatic balancing; upgrade it".to_owned();
-            return Err(FsError::InvalidArgument { field: "automatic".to_owned(), why }.into());
-        }
         Ok(answer.status.unwrap_or_default().into())
     }
 

@@ -91,7 +91,7 @@ pub struct SecurityStatus {
     pub valid_join_tokens: Vec<wire::JoinTokenStatus>,
 }
 
-/// An access key that was sent in a URL, from a token file of release a0d672ed.
+/// An access key that was sent in a URL, from a token file that holds one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ExposedKey {

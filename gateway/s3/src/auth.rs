@@ -239,10 +239,8 @@ impl Authenticator {
             ..SignInRequest::default()
         };
         let assumed = self.sign_in(parts, &credentials, request).await?.assumed;
-        assumed.ok_or_else(|| {
-            Code::ServiceUnavailable
-                .because("STS is available only after all namenodes are upgraded")
-        })
+        assumed
+            .ok_or_else(|| Code::ServiceUnavailable.because("the namenode issued no temporary key"))
     }
 
     async fn trust(
@@ -409,7 +407,6 @@ fn refusal_of_sign_in(error: ClientError) -> S3Error {
         return error;
     }
     tracing::warn!(cause = error.message, "cannot verify a signature");
-    Code::ServiceUnavailable.because(
-        "cannot verify the signature; check that the namenodes are upgraded and have a leader",
-    )
+    Code::ServiceUnavailable
+        .because("cannot verify the signature; check that the namenodes have a leader")
 }

@@ -158,7 +158,7 @@ pub fn password(key: &AccessKey, identifier: &[u8]) -> [u8; 32] {
     blake3::keyed_hash(&key.secret.0, identifier).into()
 }
 
-/// Returns the key in a WebHDFS [`token`], if it has one. In a token of release a0d672ed, it is a permanent access key.
+/// Returns the key in a WebHDFS [`token`], if it has one. A stored token file may hold a permanent access key.
 pub fn access_key(mut token: &[u8]) -> Option<AccessKey> {
     let _identifier = take_bytes(&mut token)?;
     str::from_utf8(take_bytes(&mut token)?).ok()?.parse().ok()

@@ -70,20 +70,13 @@ pub enum ConfigError {
     },
 }
 
-/// Loads the TOML file at `path`, which must be UTF-8, or UTF-16 with a byte order mark.
-///
-/// # Errors
-/// Fails if the file cannot be read or is invalid.
-pub fn load_toml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
-    load_toml_with(path, |_| Ok(()))
-}
-
-/// Like [`load_toml`], but lets `normalize` rewrite or reject the parsed document before it is deserialized.
+/// Loads the TOML file at `path`, which must be UTF-8, or UTF-16 with a byte order mark. `normalize` may rewrite or
+/// reject the parsed document before it is deserialized.
 ///
 /// # Errors
 /// Fails if the file cannot be read or is invalid. An error from `normalize` is reported with the line number of its
 /// span.
-pub fn load_toml_with<T: DeserializeOwned>(
+pub fn load_toml<T: DeserializeOwned>(
     path: &Path,
     normalize: impl FnOnce(&mut DeTable<'_>) -> Result<(), Spanned<String>>,
 ) -> Result<T, ConfigError> {
@@ -265,11 +258,11 @@ mod tests {
     fn a_missing_and_an_oversized_file_are_named() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.toml");
-        let missing = load_toml::<Settings>(&path).unwrap_err();
+        let missing = load_toml::<Settings>(&path, |_| Ok(())).unwrap_err();
         assert!(matches!(missing, ConfigError::Read { .. }), "{missing:?}");
         assert!(missing.to_string().contains("config.toml"));
         std::fs::write(&path, vec![b'#'; CONFIG_BYTES_MAX as usize + 1]).unwrap();
-        let large = load_toml::<Settings>(&path).unwrap_err();
+        let large = load_toml::<Settings>(&path, |_| Ok(())).unwrap_err();
         assert!(matches!(large, ConfigError::TooLarge { .. }), "{large:?}");
     }
 

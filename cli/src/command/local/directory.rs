@@ -114,7 +114,7 @@ impl LocalDirectory {
         if !path.exists() {
             return Ok(Addresses::default());
         }
-        load_toml(&path).map_err(|error| CommandError::Server {
+        load_toml(&path, |_| Ok(())).map_err(|error| CommandError::Server {
             what: format!("cannot use the addresses in {}", path.display()),
             next_step: "delete that file; the cluster then picks new ports and keeps its data"
                 .to_owned(),

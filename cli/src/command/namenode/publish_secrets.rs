@@ -173,9 +173,6 @@ impl Publisher<'_> {
 
     async fn observe(&self, client: &Client, identity: &Identity) -> Result<ClusterState, String> {
         let status = client.security_status().await.map_err(describe)?;
-        if status.valid_join_tokens.len() != status.join_tokens as usize {
-            return Err("the leader is too old to list its join tokens; upgrade it".to_owned());
-        }
         let roots = identity.roots();
         // A publisher whose namenode has missed a rotation would undo the work of the others.
         let is_current =

@@ -63,7 +63,7 @@ impl OpenWrite {
             write.settled = completed.is_some();
             write.completed = completed;
             if is_object != file.object.is_some() {
-                return Err(bad_answer("it does not support S3; upgrade the namenodes"));
+                return Err(bad_answer("a write of another kind than was requested"));
             }
             Ok((write, first))
         })

@@ -160,7 +160,7 @@ pub(super) fn set(
     let id = lookup(&txn.set, &path)?;
     let mut record = inodes::require(&txn.set, id)?;
     if scheme.is_none() && !txn.counters.erasure_coding {
-        return Ok(()); // The state stays readable for older releases.
+        return Ok(()); // This must not raise the store's format.
     }
     txn.counters.erasure_coding = true;
     if let Some(file) = &mut record.file {
