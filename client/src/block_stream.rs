@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use doldam_proto::fault::Fault;
 use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_proto::migrate;
 use doldam_proto::wire::{self, block_failure::Code};
 use doldam_runtime::connection::StreamError;
 use doldam_runtime::pool::ConnectionPool;
@@ -139,7 +140,8 @@ impl From<wire::BlockFailure> for StreamFailure {
             | Code::Exists => false,
         };
         let node = (failure.node_id != 0).then_some(NodeId(failure.node_id));
-        let origin = Some(failure.origin()).filter(|origin| *origin != Code::Unspecified);
+        let origin = Some(migrate::code_of(failure.origin(), &failure.message))
+            .filter(|origin| *origin != Code::Unspecified);
         let origin = origin.unwrap_or(code);
         // A forwarded message starts with the code's name, which is appended below instead.
         let prefix = format!("{}: ", origin.as_str_name());

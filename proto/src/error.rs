@@ -300,9 +300,9 @@ impl FsError {
     }
 
     /// Returns the error for a `peer` whose release is too old for what is asked of it.
-    pub fn needs_upgrade(peer: impl Into<String>) -> Self {
-        let why = format!("its release is too old; upgrade it to {}", env!("CARGO_PKG_VERSION"));
-        Self::NotAllowed { path: peer.into(), why, cause: Some(Cause::NeedsUpgrade) }
+    pub fn needs_upgrade(peer: impl std::fmt::Display) -> Self {
+        let why = format!("{peer} is too old; upgrade it to {}", env!("CARGO_PKG_VERSION"));
+        Self::NotAllowed { path: "version".to_owned(), why, cause: Some(Cause::NeedsUpgrade) }
     }
 
     /// Returns the error for a change that is refused because the cluster is in safe mode.

@@ -18,6 +18,7 @@ pub mod frame;
 pub mod group;
 pub mod id;
 pub mod limits;
+pub mod migrate;
 pub mod node;
 pub mod object;
 pub mod path;

@@ -22,5 +22,5 @@ use doldam_proto::FsError;
 
 /// Refuses a call whose client lacks a capability, and would misread the response.
 fn require_capability(is_capable: bool) -> Result<(), FsError> {
-    if is_capable { Ok(()) } else { Err(FsError::needs_upgrade("client")) }
+    if is_capable { Ok(()) } else { Err(FsError::needs_upgrade("this client")) }
 }

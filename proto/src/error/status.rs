@@ -65,7 +65,7 @@ impl FsError {
             fields.insert(key, serde_json::from_str(&value).ok()?);
         }
         fields.insert(TAG.to_owned(), Value::String(info.reason));
-        serde_json::from_value(Value::Object(fields)).ok()
+        serde_json::from_value(Value::Object(fields)).ok().map(crate::migrate::with_causes)
     }
 }
 

@@ -12,6 +12,7 @@ use doldam_proto::limits::is_unsupported_version;
 use doldam_proto::limits::{
     BLOCK_BYTES_MAX, DATA_DIRECTORIES_MAX, GROUP_BYTES, RECOVERY_ORDERS_FROM, REPORT_BUCKETS,
 };
+use doldam_proto::migrate;
 use doldam_proto::wire::replica_event::Kind;
 use doldam_proto::{FsError, wire};
 use tracing::warn;
@@ -43,7 +44,7 @@ pub(in crate::rpc) fn check_release(version: &str) -> Result<(), FsError> {
 }
 
 fn too_old() -> FsError {
-    FsError::needs_upgrade("datanode")
+    FsError::needs_upgrade("this datanode")
 }
 
 /// Validates a heartbeat from `node`. `wall_ms` is the namenode's wall-clock time when the heartbeat arrived.
@@ -80,10 +81,8 @@ pub(in crate::rpc) fn check(
     }
     for result in message.results {
         if !result.done && result.order_id >= RECOVERY_ORDERS_FROM {
-            let fault = Fault {
-                code: result.code.try_into().unwrap_or_default(),
-                text: result.error.clone(),
-            };
+            let code = migrate::code_of(result.code.try_into().unwrap_or_default(), &result.error);
+            let fault = Fault { code, text: result.error.clone() };
             recovery.push(RecoveryReport::Failure(result.order_id, fault));
         }
         events.push(order_result(node, result)?);

@@ -55,7 +55,7 @@ async fn a_wrong_cluster_id_or_protocol_version_is_refused_with_expected_and_fou
 #[tokio::test]
 async fn a_datanode_that_is_too_old_is_refused_and_told_to_upgrade() {
     let server = Server::start().await;
-    let too_old = FsError::needs_upgrade("datanode");
+    let too_old = FsError::needs_upgrade("this datanode");
     let of_release =
         |version: &str| wire::RegisterRequest { version: version.to_owned(), ..registration(1) };
     assert_eq!(register(&server, of_release("0.1.1")).await.unwrap_err(), too_old);
