@@ -37,6 +37,9 @@ def test_acls_show_and_change_permissions(gateway, s3, bucket, cluster):
     assert code_of(bob.get_object, **name) == "AccessDenied"
     s3.put_object_acl(**name, ACL="authenticated-read")
     assert read(bob, bucket, "key") == b"data"
+    s3.copy_object(**name, CopySource=name, ACL="private")
+    assert grants(s3.get_object_acl(**name)) == {OWNER}
+    s3.put_object_acl(**name, ACL="authenticated-read")
     s3.put_bucket_acl(Bucket=bucket, ACL="private")
     assert grants(s3.get_bucket_acl(Bucket=bucket)) == {OWNER}
     assert code_of(bob.get_object, **name) == "AccessDenied"

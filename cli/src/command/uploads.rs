@@ -129,8 +129,7 @@ async fn page(
     Ok(page.uploads)
 }
 
-/// Describes the uploads below `path` in a few words. Returns `None` if there are none, or the namenode is too old to
-/// list them.
+/// Describes the uploads below `path` in a few words. Returns `None` if there are none, or they cannot be listed.
 pub(crate) async fn summary(client: &Client, path: &str) -> Option<String> {
     let mut from = String::new();
     let mut count = 0;

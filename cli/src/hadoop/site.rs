@@ -85,7 +85,7 @@ impl Site {
             ..ParsingOptions::default()
         };
         let document = Document::parse_with_options(&text, options)
-            .map_err(|why| format!("cannot parse {}: {why}", file.display()))?;
+            .map_err(|why| format!("cannot parse {} as XML in UTF-8: {why}", file.display()))?;
         let mut pending = vec![document.root_element()];
         while let Some(node) = pending.pop() {
             match (node.tag_name().name(), node.attribute("href")) {

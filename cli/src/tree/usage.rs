@@ -20,7 +20,7 @@ use crate::tree::tree_change::{CHANGES_MAX, change_apart};
 /// Returns the usage of the entry and its subtree.
 ///
 /// # Errors
-/// Fails if the user may not list the whole tree, or the namenode is too old to report its usage.
+/// Fails if the user may not list the whole tree.
 pub(crate) async fn usage_of(
     client: &Client,
     entry: &RemoteEntry,

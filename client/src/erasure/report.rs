@@ -58,7 +58,7 @@ pub struct FileErasure {
     pub misplaced_stripes: u32,
     /// Why the file is not being converted; `None` if it is, or if no more of it can be.
     pub why_replicated: Option<String>,
-    /// Whether bytes are due, but the cluster lacks datanodes, hosts, racks or space, or a datanode is too old.
+    /// Whether bytes are due, but the cluster lacks datanodes, hosts, racks or space.
     pub is_blocked: bool,
     /// Up to 2,000 of the file's stripes; only the degraded and misplaced ones if only problems were requested.
     pub stripes: Vec<StripeReport>,

@@ -23,7 +23,7 @@ use crate::write::create::NewFile;
 /// Whether the call that creates a file also allocates its first block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FirstBlock {
-    /// The file is empty, and the call also completes it, unless the namenode is too old.
+    /// The file is empty, and the call also completes it.
     Never,
     Later,
     Now,

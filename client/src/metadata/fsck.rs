@@ -14,7 +14,7 @@ const RESUMES_MAX: u32 = 5;
 
 struct Walk {
     metadata: Metadata,
-    /// Its `resume_after` is the position so far. It stays empty if the namenode is too old to resume.
+    /// Its `resume_after` is the position so far.
     request: FsckRequest,
     messages: Messages<FsckFile>,
     resumes: u32,

@@ -42,6 +42,10 @@ impl Metadata {
                 {
                     return Err(ClientError::unauthenticated(refusal));
                 }
+                let lacks_call = |(_, status): &(_, &Status)| status.code() == Code::Unimplemented;
+                if let Some((address, _)) = causes.iter().find(lacks_call) {
+                    return Err(FsError::needs_upgrade(format!("the namenode at {address}")).into());
+                }
                 if started.elapsed() + SURVEY_PAUSE >= within {
                     let tried = causes
                         .into_iter()

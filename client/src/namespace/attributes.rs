@@ -202,7 +202,7 @@ impl Client {
         let mut attributes = SourceAttributes {
             owner: account(&wanted.owner),
             group: account(&wanted.group),
-            permissions: Some(copy.permissions.mode()),
+            permissions: None,
             acl: None,
             modified_ms: preserve.times.then_some(wanted.modified_ms),
             accessed_ms: Some(wanted.effective_accessed_ms())
@@ -217,11 +217,12 @@ impl Client {
             attributes.permissions = Some(wanted.permissions.mode());
         } else if preserve.permissions {
             let limited = self.acl_of(from, wanted).await?.limit_mode(wanted.permissions.bits());
-            attributes.permissions = Permissions::new(limited).or(attributes.permissions);
+            attributes.permissions = Permissions::new(limited);
         }
         let xattrs = if preserve.xattrs { self.xattrs(from).await? } else { BTreeMap::new() };
         // Setting an extended attribute needs write access, even for the owner.
         if !xattrs.is_empty() && copy.permissions.bits() & 0o200 == 0 {
+            attributes.permissions.get_or_insert(copy.permissions.mode());
             let permissions = Permissions::new(copy.permissions.bits() | 0o200);
             let change = EntryChange { permissions, ..EntryChange::default() };
             copy.permissions = self.change_entry(to, change).await?.permissions;

@@ -161,6 +161,4 @@ async fn balancing_is_started_with_its_limits_and_stopped() {
     assert_eq!((started.running, started.threshold_ppm, started.bytes_per_sec), (true, 50_000, 7));
     assert!(!client.stop_balance().await.unwrap().running);
     assert!(!client.balance().await.unwrap().running);
-    let ignored = client.set_auto_balance(true).await.unwrap_err();
-    assert!(ignored.to_string().contains("has no automatic balancing"), "{ignored}");
 }

@@ -160,12 +160,10 @@ async fn without_a_quorum_errors_say_so_and_the_members_are_still_listed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_namenode_of_an_older_release_is_listed_as_a_lone_leader() {
+async fn a_namenode_that_cannot_list_its_members_must_be_upgraded() {
     let client = FakeCluster::start_virtual(0).await.client().await;
-    let group = client.members().await.unwrap();
-    let [member] = &group.members[..] else { panic!("{group:?}") };
-    assert_eq!((&*member.address, member.role), ("namenode:1", MemberRole::Leader));
-    assert_eq!((&*member.version, &group.group_id), ("fake", &None));
+    let error = client.members().await.unwrap_err();
+    assert!(error.to_string().contains("namenode:1 is too old; upgrade it"), "{error}");
     assert_eq!(client.cluster_status().await.unwrap().group.members, []);
 
     let nobody = Client::builder().namenodes(["n1:1"]).seams(virtual_seams(Arc::default()));

@@ -2,6 +2,7 @@
 
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
+use doldam_client::Cause;
 use doldam_client::{ClientError, ErrorKind, FsError, FsPath};
 use doldam_proto::object::{no_such_upload, replaced_part};
 use doldam_runtime::tasks::with_causes;
@@ -155,11 +156,10 @@ impl From<ClientError> for S3Error {
                 return Code::QuotaExceeded
                     .because(format!("{message}; unfinished multipart uploads count too"));
             }
-            Some(refusal @ FsError::NotAllowed { path, .. })
-                if refusal.is_safe_mode() || path == "S3" =>
-            {
-                Code::ServiceUnavailable
-            }
+            Some(FsError::NotAllowed {
+                cause: Some(Cause::SafeMode | Cause::NeedsUpgrade),
+                ..
+            }) => Code::ServiceUnavailable,
             Some(FsError::NotAllowed { .. }) => Code::AccessDenied,
             _ => match (&error, error.kind()) {
                 (ClientError::Unauthenticated { .. }, _) => Code::InvalidAccessKeyId,

@@ -8,6 +8,7 @@ use std::ops::Range;
 use axum::body::Body;
 use doldam_client::objects::{NewObject, Original};
 use doldam_proto::object::{EMPTY_ETAG, etag};
+use doldam_proto::wire::CannedAcl;
 use doldam_proto::wire::{ContentTag, ObjectAttributes, ObjectEnd, ObjectName};
 
 use super::download::{Opened, read_failed};
@@ -38,7 +39,7 @@ impl Call<'_> {
             && !(has_headers
                 || has_tags
                 || requested.algorithm.is_some()
-                || object.permissions.is_some())
+                || object.canned != CannedAcl::Unspecified)
         {
             return Err(Code::InvalidRequest
                 .because("an object can be copied to itself only to change its metadata"));

@@ -141,7 +141,7 @@ fn recovery_fails_instead_of_reporting_no_replica_while_a_volume_is_unresponsive
     }
     let other = ReplicaKey::new(9, 2);
     let failed = store.recover(&store.map.begin_recovery(other).unwrap(), recover_order(2));
-    assert!(matches!(failed, Err(StoreError::Disk { .. })), "{failed:?}");
+    assert!(matches!(failed, Err(StoreError::DirectoryFailed { .. })), "{failed:?}");
 }
 
 #[test]

@@ -170,12 +170,15 @@ impl KnownKey {
         let now_ms = gate.role.security.seams.clock.wall_ms();
         let name = &self.user.name;
         if (1..=now_ms).contains(&self.stored.expires_ms) {
-            let kind = match &self.token {
-                Some(token) if token.record.is_sign_in => "Kerberos login",
-                Some(_) => "token",
-                None => "access key",
+            let (kind, cause) = match &self.token {
+                Some(token) if token.record.is_sign_in => {
+                    ("Kerberos login", Some(Cause::KerberosLoginEnded))
+                }
+                Some(_) => ("token", None),
+                None => ("access key", None),
             };
-            return Err(by_state(&format!("the {kind} of {name} has expired")));
+            let why = format!("the {kind} of {name} has expired");
+            return Err(Refusal::ByState(unauthenticated(&why, cause)));
         }
         if self.derivation.is_some_and(|derivation| derivation.expires_ms <= now_ms) {
             return Err(by_state(&format!("the token of {name} has expired")));
