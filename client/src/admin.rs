@@ -202,7 +202,7 @@ pub struct FsckFile {
     pub misreplicated: u32,
     /// The mis-replicated blocks among those listed in `blocks`.
     pub misreplicated_blocks: Vec<MisreplicatedBlock>,
-    /// Why datanodes with its bad replicas cannot open some of their files, and the remedy. Such replicas may be intact.
+    /// Why datanodes with its bad replicas cannot open some of their files, and the fix. Such replicas may be intact.
     pub denials: Vec<String>,
     /// The file's stripes; `None` if no erasure coding policy was ever set.
     pub erasure: Option<FileErasure>,

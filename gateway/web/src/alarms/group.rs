@@ -219,11 +219,24 @@ pub(crate) mod tests {
             }
             .into(),
             reachable: letter.is_uppercase(),
+            health: if letter.is_uppercase() {
+                wire::MemberHealth::Healthy
+            } else {
+                wire::MemberHealth::Unreachable
+            }
+            .into(),
             version: "1".to_owned(),
             ..Default::default()
         };
         let members = (1..).zip(roles.chars()).map(member).collect();
-        wire::GroupView { group_id: vec![1; 16].into(), members, ..Default::default() }.into()
+        let mut group = Group::from(wire::GroupView {
+            group_id: vec![1; 16].into(),
+            members,
+            ..Default::default()
+        });
+        group.failures_tolerated =
+            group.reachable_voters().saturating_sub(group.voters() / 2 + 1) as u32;
+        group
     }
 
     #[track_caller]
