@@ -50,7 +50,7 @@ pub(crate) fn with_causes(mut error: FsError) -> FsError {
         }
         FsError::NotAllowed { why, cause: cause @ None, .. } => *cause = cause_of(why, &CAUSES),
         FsError::XattrRefused { why, cause: cause @ None, .. } => {
-            *cause = cause_of(why, &XATTR_CAUSES)
+            *cause = cause_of(why, &XATTR_CAUSES);
         }
         FsError::NoDatanodes { refusals, .. } => {
             for refusal in refusals.iter_mut().filter(|refusal| refusal.obstacles.is_empty()) {

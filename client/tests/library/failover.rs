@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_client::{Client, ClientError, FsError, MemberRole};
+use doldam_client::{Client, ClientError, FsError};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
