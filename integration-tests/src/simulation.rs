@@ -71,6 +71,7 @@ use self::group::patterns::Pattern;
 use self::limits::{Limits, Shrinking};
 use self::log::Panics;
 use self::outage::Outages;
+use self::schedule::FaultKind;
 use self::trace::{Fault, Trace};
 use self::world::World;
 use crate::hadoop_client::Event;
@@ -98,6 +99,8 @@ pub struct Options {
     pub namenodes: Option<usize>,
     /// Whether Hadoop clients take part. By default the seed decides.
     pub hadoop: Option<bool>,
+    /// If set, this is the only kind of fault that the [`schedule`] injects.
+    pub fault: Option<FaultKind>,
     /// If set, this is the only fault pattern that is injected into the group of namenodes.
     pub pattern: Option<Pattern>,
     /// Ends the run when the clients have finished, without the recovery and the final verification. That is several
@@ -123,6 +126,7 @@ impl Options {
             secured: false,
             namenodes: None,
             hadoop: None,
+            fault: None,
             pattern: None,
             skips_recovery: false,
             limits: Limits::BySeed,

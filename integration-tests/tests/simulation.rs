@@ -27,6 +27,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use doldam_integration_tests::simulation::oracle::linearizability::LINEARIZABLE;
+use doldam_integration_tests::simulation::schedule::FaultKind;
 use doldam_integration_tests::simulation::trace::Fault;
 use doldam_integration_tests::simulation::{Options, Run, run};
 use doldam_integration_tests::test_size;
@@ -140,6 +141,7 @@ fn the_command_refuses_invalid_arguments() {
         "--seed 1 --limits typo",
         "--seed 1 --outage Typo",
         "--seed 1 --shared-hosts maybe",
+        "--seed 1 --fault Typo",
         "--seed 1 --pattern Typo",
         "--seed 1 --pattern Freeze --namenodes 1",
     ] {
@@ -149,8 +151,12 @@ fn the_command_refuses_invalid_arguments() {
 }
 
 fn assert_found(bug: Bug, promises: &[&str]) {
+    assert_found_by(None, bug, promises);
+}
+
+fn assert_found_by(fault: Option<FaultKind>, bug: Bug, promises: &[&str]) {
     for seed in BUG_SEEDS {
-        let found = run(Options { bug: Some(bug), ..lone(seed) }).result.err();
+        let found = run(Options { bug: Some(bug), fault, ..lone(seed) }).result.err();
         if let Some(broken) = found.filter(|broken| promises.contains(&broken.promise)) {
             println!("{bug:?} found by seed {seed}: {broken:?}");
             return;
@@ -168,7 +174,9 @@ fn a_datanode_that_acknowledges_before_it_syncs_is_found() {
 #[test]
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_datanode_that_deletes_on_a_hint_is_found() {
-    assert_found(Bug::DeleteOnHint, &["acknowledged bytes exist"]);
+    // Every holder of a block must be killed before it syncs, and no power failure may excuse the loss.
+    let kills = Some(FaultKind::KillDatanode);
+    assert_found_by(kills, Bug::DeleteOnHint, &["acknowledged bytes exist"]);
 }
 
 #[test]

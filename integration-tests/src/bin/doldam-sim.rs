@@ -1,6 +1,7 @@
 //! Runs simulations from the command line: `doldam-sim --seed N [--trace]` replays one seed, and `--seeds A..B` runs a
 //! range of seeds.
 
+use std::fmt::Debug;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -8,6 +9,7 @@ use std::time::Instant;
 use doldam_integration_tests::simulation::group::patterns::Pattern;
 use doldam_integration_tests::simulation::limits::Limits;
 use doldam_integration_tests::simulation::outage::{Outage, Outages};
+use doldam_integration_tests::simulation::schedule::FAULT_KINDS;
 use doldam_integration_tests::simulation::settings::NAMENODE_COUNTS;
 use doldam_integration_tests::simulation::{Options, Run, run};
 use doldam_runtime::planted::{Bug, Safeguard};
@@ -22,6 +24,7 @@ doldam-sim: a whole cluster under one seed
   --hadoop BOOL  run with (true) or without (false) Hadoop clients; by default the seed decides
   --mixed        run the mixed workload: all features, an administrator, and power failures after a writer dies
   --secured      with --mixed: add Kerberos logins and delegation tokens; such a run does not replay exactly
+  --fault NAME   inject only this kind of random fault
   --pattern NAME inject only this pattern of faults into a group of namenodes
   --limits WHICH shrink no limit (normal), all (tiny), or the one with this name; by default the seed decides
   --shared-hosts BOOL
@@ -64,20 +67,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             "--shared-hosts" => asked.options.shares_hosts = Some(words.next()?.parse().ok()?),
             "--limits" => asked.options.limits = parse_limits(words.next()?)?,
             "--outage" => asked.options.outages = parse_outages(&words.next()?)?,
-            "--bug" => {
-                let name = words.next()?;
-                asked.options.bug = Some(*Bug::ALL.iter().find(|it| format!("{it:?}") == name)?);
-            }
-            "--without" => {
-                let name = words.next()?;
-                asked.options.without =
-                    Some(*Safeguard::ALL.iter().find(|it| format!("{it:?}") == name)?);
-            }
-            "--pattern" => {
-                let name = words.next()?;
-                let pattern = Pattern::ALL.into_iter().find(|it| format!("{it:?}") == name)?;
-                asked.options.pattern = Some(pattern);
-            }
+            "--bug" => asked.options.bug = Some(named(Bug::ALL, &words.next()?)?),
+            "--without" => asked.options.without = Some(*named(Safeguard::ALL, &words.next()?)?),
+            "--fault" => asked.options.fault = Some(named(FAULT_KINDS, &words.next()?)?),
+            "--pattern" => asked.options.pattern = Some(named(Pattern::ALL, &words.next()?)?),
             "--namenodes" => {
                 let count = words.next()?.parse().ok().filter(|it| NAMENODE_COUNTS.contains(it))?;
                 asked.options.namenodes = Some(count);
@@ -90,6 +83,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
     (!asked.seeds.is_empty() && !lacks_group && !lacks_mixed).then_some(asked)
 }
 
+fn named<T: Debug>(all: impl IntoIterator<Item = T>, name: &str) -> Option<T> {
+    all.into_iter().find(|candidate| format!("{candidate:?}") == name)
+}
+
 /// A name that no limit has is noticed only by the run, which then fails.
 fn parse_limits(word: String) -> Option<Limits> {
     match word.as_str() {
@@ -100,8 +97,7 @@ fn parse_limits(word: String) -> Option<Limits> {
 }
 
 fn parse_outages(word: &str) -> Option<Outages> {
-    let outage =
-        Outage::ALL.into_iter().chain(Outage::UNATTENDED).find(|it| format!("{it:?}") == word);
+    let outage = named(Outage::ALL.into_iter().chain(Outage::UNATTENDED), word);
     outage.map(Outages::Only).or((word == "none").then_some(Outages::None))
 }
 
@@ -111,6 +107,7 @@ fn main() -> ExitCode {
         let bugs = Bug::ALL;
         let safeguards = Safeguard::ALL;
         eprintln!("{USAGE}\nPatterns: {patterns:?}\nBugs: {bugs:?}\nSafeguards: {safeguards:?}");
+        eprintln!("Faults: {FAULT_KINDS:?}");
         eprintln!("Outages: {:?} {:?}", Outage::ALL, Outage::UNATTENDED);
         return ExitCode::from(2);
     };

@@ -19,7 +19,8 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// The kinds of faults that the schedule can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FaultKind {
+#[expect(missing_docs, reason = "`make` shows what each does")]
+pub enum FaultKind {
     KillDatanode,
     KillNamenode,
     KillClient,
@@ -42,7 +43,8 @@ enum FaultKind {
     Calm,
 }
 
-const FAULT_KINDS: [FaultKind; 20] = [
+/// All kinds of faults.
+pub const FAULT_KINDS: [FaultKind; 20] = [
     FaultKind::KillDatanode,
     FaultKind::KillNamenode,
     FaultKind::KillClient,
@@ -73,6 +75,9 @@ pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
     let chance = world.chance("schedule");
     // Use a random subset of the fault kinds, because one kind can mask a bug that shows without it.
     let mut mix: Vec<FaultKind> = FAULT_KINDS.into_iter().filter(|_| chance.below(3) > 0).collect();
+    if let Some(only) = world.settings.fault {
+        mix = vec![only];
+    }
     match world.settings.group {
         None => {}
         Some(group) if group.pattern.is_some() => mix.clear(),

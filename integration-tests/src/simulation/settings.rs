@@ -13,6 +13,7 @@ use super::Options;
 use super::group::patterns::Pattern;
 use super::oracle::tree::{BLOCK_BYTES, REPLICATION};
 use super::outage::{Outage, Outages};
+use super::schedule::FaultKind;
 use super::topology::{Domain, Topology};
 use super::world::derive;
 
@@ -55,6 +56,8 @@ pub struct Settings {
     pub is_mixed: bool,
     /// Whether it includes delegation [tokens](super::mixed::tokens).
     pub is_secured: bool,
+    /// If set, the only kind of fault that the schedule injects.
+    pub fault: Option<FaultKind>,
     /// The lasting outages that follow the recovery.
     pub outages: Outages,
     /// The settings of the namenode group, or `None` for a single namenode.
@@ -96,6 +99,7 @@ impl Settings {
             has_hadoop: options.hadoop.unwrap_or(chance.below(2) == 0),
             is_mixed: options.mixed,
             is_secured: options.mixed && options.secured,
+            fault: options.fault,
             outages: options.outages,
             group: GroupSettings::new(options),
         };
