@@ -5,8 +5,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
 # Tests that need root or a missing program fail instead of skipping.
 export DOLDAM_TEST_SANDBOX=required
-# Slow property tests run all their cases, instead of a sample.
-export DOLDAM_TEST_CASES=all
 # What does not depend on the checkout is kept outside it: the last release's binary, and other projects' clients.
 export DOLDAM_CI_CACHE=${DOLDAM_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/doldam-ci}
 export DOLDAM_CLIENTS_CACHE=${DOLDAM_CLIENTS_CACHE:-$DOLDAM_CI_CACHE/clients}

@@ -21,7 +21,7 @@ pub fn noise(seed: u64, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Returns how many cases a slow property test runs: `all` if `DOLDAM_TEST_CASES=all`, as in CI, or else an eighth.
+/// Returns how many cases a slow property test runs: `all` if `DOLDAM_TEST_CASES=all`, as in `.ci/full`, or an eighth.
 pub fn cases(all: u32) -> u32 {
     let is_all = std::env::var("DOLDAM_TEST_CASES").is_ok_and(|value| value == "all");
     if is_all { all } else { all.div_ceil(8) }

@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::layout::Layout;
+use crate::test_size;
 
+/// The commit of the last release, which has a fixture of every kind that it can store.
+const LAST_RELEASE: &str = "a8eef2e7";
 /// The rack of each datanode in a fixture, by datanode index.
 const RACKS: [&str; 4] = ["/r1", "/r1", "/r2", "/r2"];
 
@@ -43,6 +46,11 @@ impl Fixture {
         all.retain(|fixture| fixture.archive.exists() || fixture.expectations.exists());
         assert!(!all.is_empty(), "{} contains no {state} fixture", directory().display());
         all
+    }
+
+    /// Returns [`all`](Self::all) fixtures in a [full-size](test_size) run, and otherwise that of the last release.
+    pub fn sample(state: &str) -> Vec<Self> {
+        test_size(vec![Self::new(LAST_RELEASE, state)], Self::all(state))
     }
 
     /// Writes the archive from the directories of a stopped cluster, which are in `source`.

@@ -123,6 +123,7 @@ async fn get(client: &Client, path: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn wall_clocks_that_jump_end_no_lease_kill_no_node_and_lose_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let clock = Arc::new(JumpingClock::default());

@@ -230,6 +230,7 @@ async fn a_secured_group_is_restored_with_its_key_and_nobody_else_gets_or_forges
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn doctor_warns_if_backups_fail_or_are_off() {
     let cluster = Cluster::start_as(Layout::new(1).settings("datanode_backups = 0")).await;
     expect(&cluster, &["doctor"], 1, "no backups of the metadata are taken");

@@ -93,7 +93,7 @@ fn text(path: &Path) -> &str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_links_of_all_fixtures_open_and_restore() {
-    for fixture in Fixture::all("links") {
+    for fixture in Fixture::sample("links") {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         verify(&cluster).await;

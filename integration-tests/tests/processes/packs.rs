@@ -45,6 +45,7 @@ fn pack_bytes(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn small_files_need_no_files_and_their_space_returns_when_they_are_deleted() {
     let mut cluster = Cluster::start(3).await;
     write_files(&cluster, 0..2500).await;
@@ -98,7 +99,7 @@ async fn hadoop_clients_write_read_and_append_to_packed_replicas() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn packs_of_all_releases_open() {
-    for fixture in Fixture::all("packed") {
+    for fixture in Fixture::sample("packed") {
         let directory = tempfile::tempdir().unwrap();
         let cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         assert_kept(&cluster, 70).await;

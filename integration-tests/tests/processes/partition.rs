@@ -101,6 +101,7 @@ fn reads_and_writes_avoid_a_datanode_whose_responses_are_lost() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_datanode_that_other_datanodes_cannot_reach_is_written_around() {
     sandbox::run(sandbox::NETWORK, || {
         cut_is_survived(|network| {

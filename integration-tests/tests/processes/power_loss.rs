@@ -460,6 +460,7 @@ async fn cut_after_deferred_flushes(datanodes: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn deferred_flushes_survive_while_one_datanode_has_power_and_never_become_other_bytes() {
     sandbox::run(sandbox::DISKS, || async {
         for datanodes in [&[1, 2, 4][..], &[1, 2, 3, 4]] {

@@ -69,6 +69,7 @@ async fn start_with_slow_datanode(fast: usize) -> (Cluster, Relay) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_write_keeps_a_slow_datanode_that_its_minimum_replication_needs() {
     let (cluster, _relay) = start_with_slow_datanode(1).await;
     let source = cluster.folder().join("source");

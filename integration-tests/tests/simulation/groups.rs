@@ -39,6 +39,7 @@ fn three_namenodes_keep_every_promise() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn five_namenodes_keep_every_promise_and_replay_byte_for_byte() {
     for seed in test_size(1..2, 1..5) {
         let options = Options { skips_recovery: test_size(true, false), ..group(seed, 5) };
@@ -103,6 +104,7 @@ fn a_leader_that_responds_before_it_commits_is_found() {
 }
 
 #[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_leader_that_reads_without_a_quorum_is_found() {
     assert_found(Bug::ReadWithoutQuorum, Pattern::StaleLeader, &[LINEARIZABLE]);
 }

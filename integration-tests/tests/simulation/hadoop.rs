@@ -43,6 +43,7 @@ fn hadoop_clients_take_every_recovery_path_and_no_promise_is_broken() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn hadoop_clients_follow_the_leader_and_replay_byte_for_byte() {
     let run = assert_replays(Options { skips_recovery: true, ..with_hadoop(1, 3) });
     assert_keeps_promises(&run);

@@ -127,12 +127,14 @@ fn a_report_that_counts_only_queued_blocks_is_found() {
 }
 
 #[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_deleted_open_file_that_is_never_recovered_is_found() {
     let promises = [SAFE_TO_STOP, COUNTS, FSCK];
     assert_missed(Safeguard::RecoverDeletedFiles, Outage::Decommission, &promises);
 }
 
 #[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_snapshot_that_loses_its_synced_bytes_with_the_flushed_ones_is_found() {
     assert_missed(Safeguard::ShortenSnapshots, Outage::PowerCut, &[KEPT]);
 }

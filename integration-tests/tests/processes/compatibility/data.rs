@@ -177,7 +177,7 @@ async fn open_and_use(fixture: &Fixture) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cleanly_stopped_clusters_of_all_releases_open() {
-    for fixture in Fixture::all("clean") {
+    for fixture in Fixture::sample("clean") {
         open_and_use(&fixture).await;
     }
 }
@@ -192,7 +192,7 @@ async fn killed_clusters_of_all_releases_open() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_of_all_releases_restore() {
     let mut restored = 0;
-    for fixture in Fixture::all("clean") {
+    for fixture in Fixture::sample("clean") {
         let Some(backup) = fixture.backup() else { continue };
         let directory = tempfile::tempdir().unwrap();
         let (layout, dir) = (fixture.unpack(directory.path()), directory.path().join("namenode"));
@@ -222,7 +222,7 @@ async fn read_as_hadoop_client(cluster: &Cluster, path: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_hadoop_clients_of_all_releases_open() {
-    for fixture in Fixture::all("hadoop") {
+    for fixture in Fixture::sample("hadoop") {
         println!("opening {}", fixture.archive.display());
         let Expectations { before_writes, always } = Expectations::of(&fixture);
         let directory = tempfile::tempdir().unwrap();

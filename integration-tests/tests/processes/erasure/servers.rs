@@ -16,6 +16,7 @@ use super::{
 use crate::security::add_user;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_secured_group_converts_and_rebuilds_across_a_failover() {
     let layout = layout(5).settings(STABLE_LEADER).tolerating_stalls();
     let mut cluster = Cluster::start_as(layout.secure().namenodes(3)).await;
@@ -99,7 +100,7 @@ pub(super) fn stored(seed: u64, length: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stripes_of_all_fixtures_open_and_decode() {
-    for fixture in Fixture::all("stripes") {
+    for fixture in Fixture::sample("stripes") {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         expect(&cluster, "ec list", 0, &["/cold: rs-2-2"]);
@@ -125,7 +126,7 @@ async fn the_stripes_of_all_fixtures_open_and_decode() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_backups_of_all_fixtures_restore_their_stripes() {
-    for fixture in Fixture::all("stripes") {
+    for fixture in Fixture::sample("stripes") {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         let content = stored(STORED[1].1, STORED[1].2);

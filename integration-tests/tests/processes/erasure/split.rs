@@ -186,7 +186,7 @@ const STORED: [(&str, u64, usize); 3] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_split_stripes_of_all_fixtures_open_decode_and_restore() {
-    for fixture in Fixture::all("split") {
+    for fixture in Fixture::sample("split") {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         let client = cluster.client().await;

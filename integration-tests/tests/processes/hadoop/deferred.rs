@@ -118,6 +118,7 @@ async fn assert_whole(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn flushes_need_no_namenode_and_survive_the_death_of_all_processes() {
     let mut cluster = Cluster::start(3).await;
     flush_and_crash(&mut cluster).await;
@@ -172,7 +173,7 @@ async fn flushes_that_only_a_forgotten_datanode_has_are_logged_as_lost_when_it_r
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deferred_flushes_of_all_releases_are_found() {
-    for fixture in Fixture::all("deferred") {
+    for fixture in Fixture::sample("deferred") {
         let directory = tempfile::tempdir().unwrap();
         assert_whole(&Cluster::start_as(fixture.unpack(directory.path())).await).await;
     }

@@ -32,6 +32,7 @@ fn id_of(cluster: &Cluster, member: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_member_catches_up_by_log_or_by_snapshot_under_load() {
     let settings = "raft_log_bytes = \"5MiB\"\noverlay_bytes = \"512KiB\"";
     let mut cluster = Cluster::start_as(layout(3).settings(settings)).await;

@@ -141,6 +141,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn kills_freezes_partitions_and_replacements_lose_nothing_that_was_acknowledged() {
     sandbox::run(sandbox::NETWORK, || async {
         let rounds = number("DOLDAM_CHAOS_ROUNDS").unwrap_or_else(|| test_size(1, 5));

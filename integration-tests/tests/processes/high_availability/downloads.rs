@@ -43,6 +43,7 @@ fn segments(cluster: &Cluster) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn the_leader_keeps_the_log_after_a_snapshot_until_the_new_member_has_copied_it() {
     let (cluster, client) = start().await;
     // The test plays the new member, so that it decides how long the build takes.
@@ -99,6 +100,7 @@ async fn the_leader_keeps_the_log_after_a_snapshot_until_the_new_member_has_copi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_member_that_is_paused_while_it_builds_its_store_downloads_once() {
     let (mut cluster, client) = start().await;
     write(&client, "before").await;

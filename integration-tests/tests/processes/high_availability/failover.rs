@@ -121,6 +121,7 @@ async fn transfers_continue_when_the_leader_is_killed_frozen_or_terminated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn fsck_reports_each_file_once_across_a_handover_and_a_killed_leader() {
     let mut cluster = Cluster::start_as(layout(3).tolerating_stalls()).await;
     let client = cluster.client().await;

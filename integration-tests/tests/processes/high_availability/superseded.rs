@@ -155,6 +155,7 @@ async fn listed_namenodes_that_lost_all_disks_wait_for_a_backup_and_then_for_a_d
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn listed_namenodes_with_different_clusters_wait_until_only_one_cluster_remains() {
     let mut cluster = Cluster::start_as(layout(0)).await;
     for member in ALL {

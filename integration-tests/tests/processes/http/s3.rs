@@ -200,7 +200,7 @@ fn aligned_part() -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_objects_and_uploads_of_all_fixtures_open() {
-    for fixture in Fixture::all("objects") {
+    for fixture in Fixture::sample("objects") {
         let directory = tempfile::tempdir().unwrap();
         let cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         let gateway = gateway(&cluster).await;

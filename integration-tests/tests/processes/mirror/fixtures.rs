@@ -11,7 +11,9 @@ const LATE_BYTES: usize = 2 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_mirrors_of_all_fixtures_resume_and_roll_back() {
-    for fixtures in Fixture::all("mirror-source").into_iter().zip(Fixture::all("mirror-target")) {
+    for fixtures in
+        Fixture::sample("mirror-source").into_iter().zip(Fixture::sample("mirror-target"))
+    {
         for rolls_back in [false, true] {
             let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
             let source = Box::pin(Site::start(fixtures.0.unpack(directories[0].path()))).await;

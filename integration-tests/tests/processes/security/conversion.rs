@@ -121,6 +121,7 @@ async fn rotate_and_fail_over(cluster: &mut Cluster, load: Load) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn the_first_release_is_converted_under_load_rotates_its_keys_and_fails_over() {
     let (fixture, directory) = (Fixture::new("c489dad", "clean"), tempfile::tempdir().unwrap());
     let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
@@ -146,6 +147,7 @@ async fn the_first_release_is_converted_under_load_rotates_its_keys_and_fails_ov
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_group_is_converted_one_member_at_a_time() {
     let mut cluster = Cluster::start_as(Layout::new(3).namenodes(3)).await;
     let plain = Load::start(&cluster, "plain").await;

@@ -220,6 +220,7 @@ fn resident_bytes(process: u32) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn strangers_are_disconnected_and_cost_little_memory() {
     const STRANGERS: usize = 120;
     let cluster = start(1, "").await;

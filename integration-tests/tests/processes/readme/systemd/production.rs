@@ -74,6 +74,7 @@ fn the_production_set_up_takes_at_most_15_plain_commands() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn the_production_set_up_serves_a_bucket_and_survives_the_loss_of_a_machine() {
     sandbox::run(sandbox::NETWORK, || async {
         make(include_str!("../machines.sh"));
