@@ -175,6 +175,28 @@ file = fs.open(path, 'w')
     assert run(path, code, status).count("<waiting>") == waits
 
 
+@pytest.mark.parametrize("has_log", [False, True])
+@pytest.mark.parametrize("ends", [False, True])
+def test_an_upload_in_a_daemon_thread_ends_during_the_exit_or_fails_it(fs, path, tmp_path, has_log, ends):
+    source = tmp_path / "source"
+    source.write_bytes(b"data")
+    code = f"""
+from doldam._connection import Connection
+if {has_log}: log = fs.open(path + '.log', 'w')
+reached, released = threading.Event(), threading.Event()
+class Held(fsspec.callbacks.Callback):
+    def relative_update(self, count): reached.set(), released.wait()
+thread = threading.Thread(target=fs.put_file, args=[{str(source)!r}, path, Held()], daemon=True)
+if {ends}: Connection.wait_for_cleanup = lambda self: (released.set(), thread.join())
+thread.start()
+reached.wait()"""
+    output = run(path, code, 0 if ends else 1)
+    if ends:
+        assert fs.cat_file(path) == b"data"
+    else:
+        assert f"{path} was not saved, because the program ended while it was being stored" in output
+
+
 def test_closing_in_an_exit_handler_replaces_the_file(fs, path):
     fs.pipe_file(path, OLD)
     run(path, "atexit.register(lambda: file.close()); file = fs.open(path, 'w'); file.write('data')", 0)

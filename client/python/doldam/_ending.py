@@ -16,6 +16,7 @@ import os
 import sys
 import threading
 import weakref
+from collections.abc import Iterator
 from types import ModuleType
 from typing import Any, NoReturn, Protocol
 
@@ -31,6 +32,8 @@ _UNSAVED = "_doldam_unsaved"
 _log = logging.getLogger("doldam")
 _unsettled: set[Outcome] = set()
 _late_writes: weakref.WeakSet[LateWrite] = weakref.WeakSet()
+# The process of each running transfer, and the path that it stores.
+_transfers: dict[object, tuple[int, str | None]] = {}
 
 
 def is_silent(error: BaseException) -> bool:
@@ -54,6 +57,26 @@ def report_if_ignored(path: str, error: BaseException, reason: str | None = None
     elif threading.get_ident() != threading.main_thread().ident:
         _install_exit_hooks()
         vars(error).setdefault(_UNSAVED, []).append((path, reason))
+
+
+@contextlib.contextmanager
+def transfer(target: str | None) -> Iterator[None]:
+    """Let the exit wait for a call in a daemon thread. If it still runs then, `target` is lost. A download has none."""
+    _install_exit_hooks()
+    key = object()
+    try:
+        _transfers[key] = os.getpid(), target
+        yield
+    except OSError as error:
+        if target is not None and not isinstance(error, FileExistsError):  # The caller has asked for that result.
+            report_if_ignored(target, error)
+        raise
+    finally:
+        _transfers.pop(key, None)
+
+
+def _own_transfers() -> list[str | None]:
+    return [target for pid, target in _transfers.copy().values() if pid == os.getpid()]
 
 
 class Origin:
@@ -182,13 +205,15 @@ def _own_unsettled() -> list[Outcome]:
 
 @atexit.register
 def _finish_cleanup() -> None:
-    """Wait for cancelled transfers. An open write counts as a transfer, and would only make that wait time out."""
-    if not _own_unsettled():
+    """Wait for running and cancelled transfers. An open write makes that wait time out, so it is no reason for it."""
+    if _own_transfers() or not _own_unsettled():
         wait_for_cleanup()
 
 
 def _prepare_exit() -> list[Outcome]:
     """Return the writes that lack only the bytes in their wrappers."""
+    for target in filter(None, _own_transfers()):
+        report_loss(target, "the program ended while it was being stored")
     for file in list(_late_writes):
         with contextlib.suppress(OSError):  # `open` has reported it.
             file.start_write()

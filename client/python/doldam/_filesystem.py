@@ -19,7 +19,7 @@ from fsspec.transaction import Transaction  # type: ignore[import-untyped]
 
 from . import _native
 from ._connection import VARIABLES, Connection, Path, connections, number_variable, resolve, split_url
-from ._ending import report_if_ignored
+from ._ending import transfer
 from ._reader import DoldamReader
 from ._transaction import DoldamTransaction
 from ._tree import Info, LocalFiles, Paths, Step, StrictFileSystem, as_list, explain_brackets, is_link, link_error, plan
@@ -40,11 +40,6 @@ def _choice(option: str, value: str, *allowed: str) -> str:
     if value not in allowed:
         raise ValueError(f"invalid {option} {value!r}: expected one of {', '.join(allowed)}")
     return value
-
-
-def _report_if_ignored(path: str, error: OSError) -> None:
-    if not isinstance(error, FileExistsError):  # The caller has asked for that result.
-        report_if_ignored(path, error)
 
 
 class _Environment:
@@ -345,13 +340,10 @@ class DoldamFileSystem(StrictFileSystem):
         if _choice("mode", mode, "rb", "wb", "xb", "ab") == "rb":
             return DoldamReader(self, self._path(path))
         path = self._path(path)
-        try:
+        with transfer(path):
             return DoldamWriter(
                 self, path, mode, autocommit, self._replicas(kwargs), kwargs.get("_origin"), kwargs.get("_source_mode")
             )
-        except OSError as error:
-            _report_if_ignored(path, error)
-            raise
 
     def cat_file(self, path: Path, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
         """Return `content[start:end]`, with one namenode call."""
@@ -416,11 +408,9 @@ class DoldamFileSystem(StrictFileSystem):
                 file.write(value)
         else:
             data = value if isinstance(value, bytes) else view.tobytes()
-            try:
-                self._client().write(self._path(path), data, overwrite, self._replicas(kwargs))
-            except OSError as error:
-                _report_if_ignored(self._path(path), error)
-                raise
+            target = self._path(path)
+            with transfer(target):
+                self._client().write(target, data, overwrite, self._replicas(kwargs))
 
     # Transfers
 
@@ -495,11 +485,8 @@ class DoldamFileSystem(StrictFileSystem):
                 while data := source.read(self.blocksize):
                     callback.relative_update(target.write(data))
         else:
-            try:
+            with transfer(rpath):
                 self._client().put(os.fspath(lpath), rpath, overwrite, self._replicas(kwargs), callback.relative_update)
-            except OSError as error:
-                _report_if_ignored(rpath, error)
-                raise
 
     def put(
         self,
@@ -538,7 +525,8 @@ class DoldamFileSystem(StrictFileSystem):
             return
         os.makedirs(os.path.dirname(lpath) or ".", exist_ok=True)
         callback.set_size(info["size"])
-        self._client().get(info["name"], os.fspath(lpath), callback.relative_update)
+        with transfer(None):
+            self._client().get(info["name"], os.fspath(lpath), callback.relative_update)
 
     def get(
         self,
