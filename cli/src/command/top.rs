@@ -67,10 +67,16 @@ pub(crate) async fn run(session: &mut Session, args: TopArgs) -> CommandResult {
     if args.once || session.output.is_json() || !io::stdout().is_terminal() {
         return once(session, &client, args.every).await;
     }
-    let screen = Screen::enter().map_err(CommandError::Output)?;
-    tokio::select! {
-        result = watch(session, &client, args.every) => result,
-        code = screen.until_quit() => code.map_err(CommandError::Output),
+    loop {
+        let screen = Screen::enter().map_err(CommandError::Output)?;
+        let left = tokio::select! {
+            result = watch(session, &client, args.every) => return result,
+            left = screen.until_left() => left,
+        };
+        match left {
+            Some(code) => return Ok(code),
+            None => screen::suspend().await.map_err(CommandError::Output)?,
+        }
     }
 }
 

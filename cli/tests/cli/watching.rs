@@ -156,7 +156,7 @@ fn top_refreshes_until_q_is_pressed_and_restores_the_terminal() {
 fn ctrl_z_suspends_top_with_the_terminal_restored() {
     let cluster = Cluster::with_datanodes(1);
     let mut command = cluster.command();
-    command.arg("top").process_group(0);
+    command.args(["top", "--every", "1h"]).process_group(0);
     let mut terminal = Terminal::start(command);
     terminal.see("1 live of 1, ");
     terminal.press("\x1a");
@@ -165,7 +165,9 @@ fn ctrl_z_suspends_top_with_the_terminal_restored() {
     let (_, status) = waitpid(Some(top), WaitOptions::UNTRACED).unwrap().unwrap();
     assert!(status.stopped() && terminal.is_canonical_with_echo());
     kill_process(top, Signal::CONT).unwrap();
-    until(|| (!terminal.is_canonical_with_echo()).then_some(()));
+    terminal.press("x");
+    terminal.see("1 live of 1, ");
+    assert!(!terminal.is_canonical_with_echo());
     terminal.press("q");
     terminal.finish().ok();
 }

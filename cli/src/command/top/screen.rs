@@ -1,12 +1,15 @@
 //! Sets up the terminal for `top`: the alternate screen, and unbuffered key input.
 
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use crossterm::cursor::{Hide, Show};
 use crossterm::execute;
 use crossterm::terminal::{self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen};
-use rustix::process::{Signal, kill_current_process_group};
+use rustix::process::{Signal, getpgrp, kill_current_process_group};
+use rustix::termios::tcgetpgrp;
 use tokio::io::AsyncReadExt;
+use tokio::time::sleep;
 
 use crate::exit_code::ExitCode;
 use crate::output::raw_stdout;
@@ -16,6 +19,7 @@ const SIZE_DEFAULT: (usize, usize) = (24, 80);
 // In raw mode, the terminal sends these bytes instead of signals.
 const CTRL_C: u8 = 3;
 const CTRL_Z: u8 = 26;
+const FOREGROUND_POLL: Duration = Duration::from_millis(100);
 
 /// A guard that restores the terminal when it is dropped.
 pub(super) struct Screen(());
@@ -35,21 +39,15 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Waits until `q` or Ctrl-C is pressed. Never returns if standard input ends first.
-    ///
-    /// # Errors
-    /// Fails if the terminal cannot be set up again after Ctrl-Z.
-    pub(super) async fn until_quit(mut self) -> io::Result<ExitCode> {
+    /// Waits for a key that leaves the screen, and returns its exit code, or `None` for Ctrl-Z. Never returns if
+    /// standard input ends first.
+    pub(super) async fn until_left(self) -> Option<ExitCode> {
         let mut keys = tokio::io::stdin();
         loop {
             match keys.read_u8().await {
-                Ok(b'q' | b'Q') => return Ok(ExitCode::Done),
-                Ok(CTRL_C) => return Ok(ExitCode::Interrupted),
-                Ok(CTRL_Z) => {
-                    drop(self);
-                    kill_current_process_group(Signal::TSTP)?;
-                    self = Self::enter()?;
-                }
+                Ok(b'q' | b'Q') => return Some(ExitCode::Done),
+                Ok(CTRL_C) => return Some(ExitCode::Interrupted),
+                Ok(CTRL_Z) => return None,
                 Ok(_) => {}
                 Err(_) => return std::future::pending().await,
             }
@@ -69,4 +67,17 @@ impl Drop for Screen {
         drop(raw_stdout().and_then(|mut stdout| execute!(stdout, Show, LeaveAlternateScreen)));
         drop(terminal::disable_raw_mode());
     }
+}
+
+/// Stops this job, and waits until it is in the foreground again. Setting up the terminal earlier would stop it once
+/// more, before it has handled a signal such as that of `kill %1`.
+///
+/// # Errors
+/// Fails if the signal cannot be sent.
+pub(super) async fn suspend() -> io::Result<()> {
+    kill_current_process_group(Signal::TSTP)?;
+    while tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground != getpgrp()) {
+        sleep(FOREGROUND_POLL).await;
+    }
+    Ok(())
 }
