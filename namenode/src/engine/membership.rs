@@ -104,7 +104,7 @@ pub(crate) fn join(
     };
     if next.members.iter().any(|member| member.address == *address) {
         return refuse(format!(
-            "a member already has this address, and an empty directory cannot take its place. Check that the \
+            "a member already has this address, and an empty directory cannot take its place; check that the \
              member's disk is mounted. If its directory is lost, {}",
             remove_first(address)
         ));

@@ -80,7 +80,8 @@ async fn a_member_cannot_be_moved_wiped_or_recovered_by_mistake() {
     let disk = cluster.folder().join("disk");
     fs::rename(&dir, &disk).unwrap();
     let joining = ["--listen", &address, "--join", &cluster.namenodes[0].address];
-    let words = ["disk is mounted", &format!("doldam admin remove-member {address}")];
+    let help = "help: check that the member's disk is mounted";
+    let words = [help, &format!("doldam admin remove-member {address}")];
     expect_refusal(&cluster, &dir, &joining, &words).await;
     cluster.restart_alone(2);
     expect_exit(&mut cluster, 2, &["new, empty cluster", "doldam admin remove-member"]).await;
