@@ -142,6 +142,7 @@ fn the_command_refuses_invalid_arguments() {
         "--seed 1 --outage Typo",
         "--seed 1 --shared-hosts maybe",
         "--seed 1 --fault Typo",
+        "--seed 1 --fault Flip --pattern Freeze",
         "--seed 1 --pattern Typo",
         "--seed 1 --pattern Freeze --namenodes 1",
     ] {

@@ -24,7 +24,7 @@ doldam-sim: a whole cluster under one seed
   --hadoop BOOL  run with (true) or without (false) Hadoop clients; by default the seed decides
   --mixed        run the mixed workload: all features, an administrator, and power failures after a writer dies
   --secured      with --mixed: add Kerberos logins and delegation tokens; such a run does not replay exactly
-  --fault NAME   inject only this kind of random fault
+  --fault NAME   replace the seed's mix of faults by this kind
   --pattern NAME inject only this pattern of faults into a group of namenodes
   --limits WHICH shrink no limit (normal), all (tiny), or the one with this name; by default the seed decides
   --shared-hosts BOOL
@@ -80,7 +80,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
     }
     let lacks_group = asked.options.pattern.is_some() && asked.options.namenodes == Some(1);
     let lacks_mixed = asked.options.secured && !asked.options.mixed;
-    (!asked.seeds.is_empty() && !lacks_group && !lacks_mixed).then_some(asked)
+    let is_ambiguous = asked.options.fault.is_some() && asked.options.pattern.is_some();
+    (!asked.seeds.is_empty() && !lacks_group && !lacks_mixed && !is_ambiguous).then_some(asked)
 }
 
 fn named<T: Debug>(all: impl IntoIterator<Item = T>, name: &str) -> Option<T> {

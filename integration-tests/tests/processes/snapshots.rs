@@ -79,7 +79,7 @@ async fn a_deleted_open_file_is_reported_while_it_is_stuck_and_leaves_a_decommis
 /// In the fixture `forgotten-blocks`, the files have no lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_open_files_of_all_releases_are_recovered() {
-    for fixture in Fixture::sample("deleted") {
+    for fixture in Fixture::all("deleted") {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         assert_survives_decommissioning(&mut cluster).await;

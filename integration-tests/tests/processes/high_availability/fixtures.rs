@@ -36,7 +36,7 @@ async fn the_first_release_grows_to_three_members_and_loses_its_original_namenod
 fn groups_of_all_releases_open_and_each_member_has_every_file() {
     sandbox::run(sandbox::NETWORK, || async {
         let mut network = Network::with_namenodes(ALL.len(), 3);
-        for fixture in Fixture::sample("group") {
+        for fixture in Fixture::all("group") {
             let directory = tempfile::tempdir().unwrap();
             println!("opening {}", fixture.archive.display());
             let layout = fixture.unpack(directory.path()).network(network).namenodes(ALL.len());
