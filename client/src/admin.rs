@@ -86,7 +86,7 @@ pub struct ClusterReport {
     pub journal_sync_us: u64,
     /// Number of client calls served since the namenode started.
     pub calls: u64,
-    /// Number of orphaned replicas: replicas written after the backup from which the namenode was restored.
+    /// Number of orphaned replicas: replicas of no file, which are kept until a restore is confirmed.
     ///
     /// See [`Client::discard_unknown`](crate::Client::discard_unknown).
     pub unknown_replicas: u64,

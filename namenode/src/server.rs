@@ -215,7 +215,7 @@ impl Server {
         let stopping = self.setup.tasks.stopping();
         let listened = stopping.run_until_cancelled(sleep_until(serves_from));
         succession.watch_until(listened).await?.ok_or(GroupError::Stopped)?;
-        succession.forget_unsealed_stripes().await.map_err(NamenodeError::State)?;
+        succession.close_restore_gate().await.map_err(NamenodeError::State)?;
         succession.publish();
         self.setup.role.security.load(&driver).await.map_err(NamenodeError::State)?;
         if self.setup.role.security.is_secured() {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::group::merge_retired;
+use doldam_proto::id::BlockId;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::lone_history::Superseded;
 use doldam_proto::wire::{GroupHistory, GroupView, LoneHistory, SkipBlocksCommand};
@@ -24,6 +25,7 @@ use tracing::{error, warn};
 use crate::directory::{StartError, history_file};
 use crate::driver::Driver;
 use crate::engine::namespace::erasure::adopt::unsealed;
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view;
 use crate::engine::records::{self, meta};
 use crate::engine::succession::{Judgement, Lone, Witness};
@@ -75,20 +77,25 @@ impl<'a> Succession<'a> {
         Ok(succession)
     }
 
-    /// Has restored metadata forget the stripes that were not sealed yet. They may have been sealed since, even if no
-    /// datanode has a newer block that would reveal the restore.
-    pub(crate) async fn forget_unsealed_stripes(&self) -> Result<(), FsError> {
+    /// Closes the [`RestoreGate`] of restored metadata, and forgets the stripes that were not sealed yet. Much may have
+    /// changed since the backup, even if no datanode has a newer block that would reveal the restore.
+    pub(crate) async fn close_restore_gate(&self) -> Result<(), FsError> {
         if !self.is_restored {
             return Ok(());
         }
         let next = self.driver.read(|tables| {
             let next = view::next_block(tables)?;
-            Ok((!unsealed(tables, next)?.is_empty()).then_some(next.0))
+            let gate = RestoreGate::of(tables)?;
+            let is_done = gate.protects(BlockId(next.0 - 1)) && unsealed(tables, next)?.is_empty();
+            Ok((!is_done).then_some(next.0))
         });
         if let Some(next) = next.await? {
             let command = SkipBlocksCommand { first_block: next, last_block: next };
             self.driver.propose(None, Change::SkipBlocks(command)).await?;
         }
+        warn!(
+            "the metadata was restored: nothing expires or is converted until `doldam admin confirm-restore`"
+        );
         Ok(())
     }
 

@@ -3,8 +3,8 @@
 pub(crate) mod backup;
 pub(crate) mod balance;
 mod blockers;
+pub(crate) mod confirm_restore;
 pub(crate) mod decommission;
-pub(crate) mod discard_unknown;
 pub(crate) mod disk;
 pub(crate) mod forget;
 pub(crate) mod group;
@@ -56,7 +56,6 @@ pub(crate) enum AdminCommand {
     RecoverLease(recover_lease::RecoverLeaseArgs),
     #[command(alias = "balancer")]
     Balance(balance::BalanceArgs),
-    DiscardUnknown(discard_unknown::DiscardUnknownArgs),
     Health(health::HealthArgs),
     Members(members::MembersArgs),
     Handover(handover::HandoverArgs),
@@ -78,6 +77,8 @@ pub(crate) enum AdminCommand {
     Backup(backup::BackupArgs),
     Verify(verify::VerifyArgs),
     Restore(restore::RestoreArgs),
+    #[command(visible_alias = "discard-unknown")]
+    ConfirmRestore(confirm_restore::ConfirmRestoreArgs),
 }
 
 /// Runs the `admin` subcommand.
@@ -98,7 +99,7 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Disk(command) => Box::pin(disk::run(session, command)).await,
         AdminCommand::RecoverLease(args) => recover_lease::run(session, args).await,
         AdminCommand::Balance(args) => balance::run(session, args).await,
-        AdminCommand::DiscardUnknown(args) => discard_unknown::run(session, args).await,
+        AdminCommand::ConfirmRestore(args) => confirm_restore::run(session, args).await,
         AdminCommand::Health(args) => health::run(session, args).await,
         AdminCommand::Members(args) => members::run(session, args).await,
         AdminCommand::Handover(args) => handover::run(session, args).await,

@@ -88,7 +88,7 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
         ("mv", _, FsError::AlreadyExists { .. }) => {
             "choose another name, or add --replace to replace the existing entry"
         }
-        ("admin", "discard unknown replicas of", FsError::NotAllowed { .. }) => {
+        ("admin", "confirm the restore of", FsError::NotAllowed { .. }) => {
             "start those datanodes, or use `doldam admin forget --force` if they are permanently lost"
         }
         ("admin", "decommission", FsError::NotAllowed { .. }) => {

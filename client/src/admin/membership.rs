@@ -14,6 +14,7 @@ use crate::metadata::bad_answer;
 /// The state of the cluster, including datanodes whose registration was refused or whose address another datanode took.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct ClusterStatus {
     /// The registered datanodes and the totals of the cluster.
     #[serde(flatten)]
@@ -32,6 +33,8 @@ pub struct ClusterStatus {
     pub incomplete: bool,
     /// Whether the cluster is in safe mode, in which it accepts no changes.
     pub safe_mode: bool,
+    /// Whether the namenode was restored, and nothing expires or is converted until a superuser confirms that.
+    pub restore_unconfirmed: bool,
     /// The data directories of all datanodes.
     pub disks: Vec<DiskReport>,
     /// A few of the files for which each leaving datanode and each draining data directory waits.
@@ -234,6 +237,7 @@ impl From<ClusterReport> for ClusterStatus {
             open_files: OpenFiles::default(),
             incomplete: false,
             safe_mode: false,
+            restore_unconfirmed: false,
             disks: Vec::new(),
             blocking_files: Vec::new(),
             audit_failure: None,
@@ -260,6 +264,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
             open_files: report.open_files.take().map(Into::into).unwrap_or_default(),
             incomplete: report.incomplete,
             safe_mode: report.safe_mode,
+            restore_unconfirmed: report.restore_unconfirmed,
             disks: report.datanodes.iter_mut().flat_map(DiskReport::take_all).collect(),
             blocking_files: report.blocking_files.drain(..).map(Into::into).collect(),
             audit_failure: Some(report.audit_failure.clone()).filter(|why| !why.is_empty()),

@@ -124,11 +124,10 @@ impl Client {
         self.metadata().balance(wire::BalanceRequest::default()).await
     }
 
-    /// Permanently deletes the orphaned replicas left after restoring the namenode from a backup, and returns how many
-    /// were known.
+    /// Confirms that the namenode was restored from the right backup. Returns how many orphaned replicas were known.
     ///
-    /// These replicas belong to no file, and hold data written after the backup. That data cannot be recovered
-    /// afterwards. The datanodes delete the replicas in the background.
+    /// The trash, uploads and lifecycle rules then expire again, and erasure coding resumes. The datanodes permanently
+    /// delete the orphaned replicas in the background. These belong to no file, but other backups may need them.
     ///
     /// The call is idempotent: repeat it if the future was dropped.
     ///

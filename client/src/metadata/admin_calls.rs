@@ -86,7 +86,7 @@ impl Metadata {
     pub(crate) async fn discard_unknown(&self) -> Result<u64, ClientError> {
         let request = wire::DiscardUnknownRequest {};
         let answer =
-            self.call_admin(self.changing("discard unknown"), &method::DISCARD_UNKNOWN, request);
+            self.call_admin(self.changing("confirm restore"), &method::DISCARD_UNKNOWN, request);
         Ok(answer.await?.replicas)
     }
 

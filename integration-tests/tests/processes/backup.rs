@@ -38,10 +38,65 @@ pub(crate) fn expect(cluster: &Cluster, arguments: &[&str], code: i32, words: &s
 async fn restore(cluster: &mut Cluster, backup: &Path) {
     let dir = cluster.folder().join("namenode");
     fs::remove_dir_all(&dir).unwrap();
-    expect(cluster, &["admin", "restore", text(backup), "--dir", text(&dir)], 0, "restored");
+    expect(
+        cluster,
+        &["admin", "restore", text(backup), "--dir", text(&dir)],
+        0,
+        "admin confirm-restore",
+    );
     expect(cluster, &["admin", "verify", text(&dir)], 0, "checksums and invariants verified");
     cluster.namenode.restart();
     cluster.wait_until_live(cluster.datanodes.len()).await;
+}
+
+/// Confirms a restore, once the datanodes have reported their blocks.
+pub(crate) async fn confirm(cluster: &Cluster) {
+    let client = cluster.client().await;
+    cluster
+        .until("the restore is confirmed", || async { client.discard_unknown().await.ok() })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_expires_and_no_older_replica_is_deleted_until_the_restore_is_confirmed() {
+    let mut cluster =
+        Cluster::start_as(Layout::new(1).settings("lifecycle_interval = \"0s\"")).await;
+    let backup = cluster.folder().join("backup");
+    expect(&cluster, &["mkdir", "/logs"], 0, "");
+    for path in ["/logs/file", "/deleted"] {
+        cluster.client().await.write(path, bytes(1, 1000)).await.unwrap();
+    }
+    expect(&cluster, &["lifecycle", "set", "/logs", "--expire-after", "1s"], 0, "");
+    expect(&cluster, &["admin", "backup", text(&backup)], 0, "saved");
+    cluster.namenode.kill();
+    let config = cluster.folder().join("config.toml");
+    let settings = fs::read_to_string(&config).unwrap();
+    fs::write(
+        &config,
+        settings.replace("lifecycle_interval = \"0s", "lifecycle_interval = \"100ms"),
+    )
+    .unwrap();
+
+    // No datanode has a newer block that would reveal the restore.
+    restore(&mut cluster, &backup).await;
+    cluster.client().await.delete("/deleted", false).await.unwrap();
+    cluster.namenode.kill();
+    cluster.namenode.restart();
+    let is_kept = || async { cluster.report().await.filter(|report| report.unknown_replicas == 1) };
+    cluster.until("the replica of the deleted file is kept", is_kept).await;
+    expect(&cluster, &["admin", "report"], 0, "doldam admin confirm-restore");
+    expect(&cluster, &["doctor"], 1, "doldam admin confirm-restore");
+    expect(&cluster, &["test", "-e", "/logs/file"], 0, "");
+
+    cluster.namenode.kill();
+    restore(&mut cluster, &backup).await;
+    let client = cluster.client().await;
+    assert_eq!(client.read("/deleted").await.unwrap(), bytes(1, 1000));
+    confirm(&cluster).await;
+    let has_expired =
+        || async { client.try_stat("/logs/file").await.ok()?.is_none().then_some(()) };
+    cluster.until("the file expires", has_expired).await;
+    assert!(!client.cluster_status().await.unwrap().restore_unconfirmed);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,7 +23,7 @@ use doldam_runtime::connection::{BlockConnection, Deadlines};
 use doldam_runtime::net::{Net, RealNet};
 use serde_json::Value;
 
-use crate::backup::{expect, run, text};
+use crate::backup::{confirm, expect, run, text};
 
 /// Returns the backup files in a data directory, the oldest first.
 fn files_in(dir: &Path) -> Vec<PathBuf> {
@@ -145,7 +145,8 @@ async fn a_corrupt_backup_is_never_passed_over_silently_and_an_older_restore_kee
     assert_serves(&mut cluster, &[1]).await;
     write(&cluster, 2).await;
     assert!(cluster.namenode.stop());
-    let newer = listed(&cluster)[0].to_string();
+    let before = listed(&cluster);
+    let newer = before[0].to_string();
     let from = cluster.datanodes[0].address.clone();
     let copies = [0, 1].map(|index| files_in(&cluster.datanodes[index].dir).pop().unwrap());
     flip_bit(&copies[0], 100);
@@ -161,9 +162,19 @@ async fn a_corrupt_backup_is_never_passed_over_silently_and_an_older_restore_kee
         cluster.client().await.mkdir(format!("/round-{round}"), false).await.unwrap();
         assert!(cluster.namenode.stop());
     }
-    assert_eq!(listed(&cluster).len(), 4);
+    assert_eq!(listed(&cluster)[3..], before);
     assert_ends(restore(&cluster, &["--from", &from, "--number", &newer]), true, "restored");
     assert_serves(&mut cluster, &[1, 2]).await;
+
+    // After the confirmation, only the last backup of each abandoned history stays.
+    confirm(&cluster).await;
+    for round in 0..3 {
+        cluster.client().await.mkdir(format!("/round-{round}"), false).await.unwrap();
+        assert!(cluster.namenode.stop());
+        assert_serves(&mut cluster, &[1, 2]).await;
+    }
+    let left = listed(&cluster);
+    assert!(left.len() == 5 && left[4] == before[0], "{left:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

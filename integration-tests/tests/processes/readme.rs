@@ -381,7 +381,7 @@ admin report
 admin repair
 admin recommission 10.0.0.11:8030
 admin balance --status
-admin discard-unknown
+admin confirm-restore
 bench io --size 1MiB --runs 1
 bench pread --size 1MiB --ops 10 --readers 2
 bench meta --ops 10 --clients 2 --entries 2

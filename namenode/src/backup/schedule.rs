@@ -3,6 +3,8 @@
 //! A backup is written under a temporary name, synced, read back and renamed. Only then are old ones deleted. Its name
 //! has the cluster id and a sequence number. Retention uses both, so it never deletes another cluster's backups, such
 //! as those of the cluster that an accidental format replaced, and a wall clock that jumps cannot reorder them.
+//!
+//! Until a restore is confirmed, a leader deletes only the backups that it has written itself.
 
 use std::error::Error;
 use std::io;
@@ -23,6 +25,7 @@ use tracing::{error, info};
 use super::{BackupError, BackupInfo, BackupReader, BackupStream, verify_file};
 use crate::config::NamenodeConfig;
 use crate::driver::Driver;
+use crate::engine::namespace::restore_gate::RestoreGate;
 
 const SAVED_DIR: &str = "saved";
 const SAVED_MAX: usize = 5;
@@ -68,6 +71,14 @@ impl BackupMetrics {
     fn succeeded(&self, created_ms: u64) {
         self.last_success.set(i64::try_from(created_ms / 1000).unwrap_or(i64::MAX));
     }
+}
+
+/// A backup that has its final name.
+#[derive(Debug)]
+pub(super) struct Published {
+    info: BackupInfo,
+    number: u64,
+    pub(super) path: PathBuf,
 }
 
 /// The backups of one cluster in a directory. Its methods block on the disk.
@@ -121,8 +132,14 @@ impl BackupDirectory {
         }
     }
 
-    /// Renames the finished backup to its final name, and then deletes all but the newest `keep` backups.
-    pub(super) fn publish(&self, file: &dyn DiskFile, keep: usize) -> Result<PathBuf, BackupError> {
+    /// Renames the finished backup to its final name, and then deletes all but the newest `keep` backups. Those with
+    /// numbers up to `spared` stay too.
+    pub(super) fn publish(
+        &self,
+        file: &dyn DiskFile,
+        keep: usize,
+        spared: u64,
+    ) -> Result<Published, BackupError> {
         let partial = self.partial();
         file.sync_all().map_err(BackupError::io("sync", &partial))?;
         let info = verify_file(self.disk.as_ref(), &partial, &|_bytes| ())?;
@@ -132,10 +149,12 @@ impl BackupDirectory {
         let path = self.dir.join(format!("{}-{number:06}-{time}{SUFFIX}", self.cluster));
         self.disk.rename(&partial, &path).map_err(BackupError::io("rename", &partial))?;
         self.disk.sync_dir(&self.dir).map_err(BackupError::io("sync", &self.dir))?;
-        for (_, old) in older.iter().rev().skip(keep.saturating_sub(1)) {
+        for (_, old) in
+            older.iter().filter(|(number, _)| *number > spared).rev().skip(keep.saturating_sub(1))
+        {
             self.disk.remove_file(old).map_err(BackupError::io("remove", old))?;
         }
-        Ok(path)
+        Ok(Published { info, number, path })
     }
 }
 
@@ -185,11 +204,11 @@ impl Schedule {
         let metrics = BackupMetrics::default();
         let once =
             Self { directory, interval: Duration::ZERO, keep: SAVED_MAX, driver, seams, metrics };
-        let taken = once.take().await;
+        let taken = once.take(0).await;
         if taken.is_err() {
             _ = run_blocking(move || once.directory.discard()).await; // The next attempt also removes it.
         }
-        Ok(taken?.1)
+        Ok(taken?.path)
     }
 
     /// Takes backups until the future is dropped. A failure is logged and counted, and never stops the namenode.
@@ -205,6 +224,7 @@ impl Schedule {
             directory.newest_ms()
         });
         let newest_ms = newest_ms.await.ok().flatten();
+        let mut last_inherited = u64::MAX;
         let mut pause = Duration::ZERO;
         if let Some(newest_ms) = newest_ms {
             self.metrics.succeeded(newest_ms);
@@ -214,8 +234,9 @@ impl Schedule {
         }
         loop {
             tokio::time::sleep(pause).await;
-            pause = match self.take().await {
-                Ok((info, path)) => {
+            pause = match self.take(last_inherited).await {
+                Ok(Published { info, number, path }) => {
+                    last_inherited = last_inherited.min(number - 1);
                     info!(path = %path.display(), index = %info.index, "wrote a metadata backup");
                     self.metrics.succeeded(info.created_ms);
                     self.interval
@@ -232,11 +253,12 @@ impl Schedule {
         }
     }
 
-    async fn take(&self) -> Result<(BackupInfo, PathBuf), Failure> {
+    /// Takes a backup. The numbers up to `last_inherited` are those of earlier leaders.
+    async fn take(&self, last_inherited: u64) -> Result<Published, Failure> {
         let directory = self.directory.clone();
         let file: Arc<dyn DiskFile> = run_blocking(move || directory.begin()).await??.into();
         let mut stream = BackupStream::start(&self.driver, self.seams.clock.wall_ms()).await?;
-        let (info, mut offset) = (stream.info(), 0);
+        let mut offset = 0;
         while let Some((part, _)) = stream.next_part().await? {
             let (file, length) = (Arc::clone(&file), part.len() as u64);
             let written = run_blocking(move || file.write_all_at(&part, offset)).await?;
@@ -245,6 +267,8 @@ impl Schedule {
         }
         drop(stream);
         let (directory, keep) = (self.directory.clone(), self.keep);
-        Ok((info, run_blocking(move || directory.publish(&*file, keep)).await??))
+        let gate = self.driver.read(|tables| Ok(RestoreGate::of(tables)?)).await?;
+        let spared = if gate.is_closed() { last_inherited } else { 0 };
+        Ok(run_blocking(move || directory.publish(&*file, keep, spared)).await??)
     }
 }

@@ -140,18 +140,24 @@ fn retention_keeps_the_newest_by_sequence_and_never_deletes_for_a_bad_backup_or_
     let ours =
         BackupDirectory { disk: disk(), dir: dir.path().join("backups"), cluster: INFO.cluster };
     let theirs = BackupDirectory { cluster: ClusterId([8; 16]), ..ours.clone() };
-    let take = |directory: &BackupDirectory, created_ms, cut: usize| {
+    let take = |directory: &BackupDirectory, created_ms, cut: usize, spared| {
         let bytes = small_backup(store.path(), BackupInfo { created_ms, ..INFO });
         let file = directory.begin().unwrap();
         file.write_all_at(&bytes[..bytes.len() - cut], 0).unwrap();
-        directory.publish(&*file, 2)
+        directory.publish(&*file, 2, spared).map(|published| published.path)
     };
-    let other = take(&theirs, 0, 0).unwrap();
+    let other = take(&theirs, 0, 0, 0).unwrap();
     // The clock runs backwards.
-    let paths = [9_000_000, 5_000_000, 1_000_000].map(|time| take(&ours, time, 0).unwrap());
-    assert!(take(&ours, 0, 1).is_err());
+    let paths = [9_000_000, 5_000_000, 1_000_000].map(|time| take(&ours, time, 0, 0).unwrap());
+    assert!(take(&ours, 0, 1, 0).is_err());
     assert_eq!(ours.list().unwrap(), [(2, paths[1].clone()), (3, paths[2].clone())]);
     assert!(other.exists());
+    // After a restore, only the later ones rotate.
+    for _ in 0..3 {
+        take(&ours, 0, 0, 3).unwrap();
+    }
+    let numbers = ours.list().unwrap().into_iter().map(|(number, _)| number);
+    assert_eq!(numbers.collect::<Vec<_>>(), [2, 3, 5, 6]);
 }
 
 #[test]

@@ -26,6 +26,7 @@ use crate::driver::Driver;
 use crate::engine::activity::Reading;
 use crate::engine::cluster::Mode;
 use crate::engine::cluster::admission::Conflict;
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view;
 use crate::engine::repair::crowded_index::Indexer;
 use crate::metrics::{Gauges, Metrics};
@@ -374,8 +375,7 @@ fn measure_admin_states(gauges: &Gauges, driver: &Driver, cluster_state: &Cluste
 /// After a restore from a backup, clients that have not renewed their lease since the namenode started are spared. They
 /// may have completed their files after the backup was taken, using the very replicas that would be deleted here.
 fn expired_leases(now: Uptime, driver: &Driver, cluster_state: &ClusterState) -> Vec<Change> {
-    let (keeps_newer, _) =
-        driver.peek(|tables| Ok(view::ReservedIdRanges::of(tables)?.keeps_any()));
+    let (keeps_newer, _) = driver.peek(|tables| Ok(RestoreGate::of(tables)?.is_closed()));
     let expired = cluster_state.leases().take_expired(now, keeps_newer.unwrap_or(true));
     let writes = |client: &ClientId| {
         let (writes, _) = driver.peek(|tables| Ok(view::writes_anything(tables, *client)?));

@@ -15,7 +15,7 @@ use doldam_proto::wire::backup_operation::Kind;
 use doldam_proto::wire::{
     BackupDescriptor, BackupHolder, BackupNotice, BackupRequest, BackupResponse, Secrets,
 };
-use doldam_runtime::backups::{PIECE_BYTES, rank};
+use doldam_runtime::backups::{KEEP_MAX, PIECE_BYTES, rank};
 use doldam_runtime::net::Net;
 use doldam_runtime::tasks::with_causes;
 use futures::StreamExt;
@@ -30,6 +30,7 @@ use crate::backup::BackupStream;
 use crate::control::shared_state::ClusterState;
 use crate::engine::backup_plan::{BackupPlan, COPIES_MIN, Newest, Situation};
 use crate::engine::cluster::Mode;
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::records::meta;
 use crate::metrics::Metrics;
 use crate::role::Role;
@@ -39,7 +40,7 @@ use crate::setup::Setup;
 const TICK: Duration = Duration::from_secs(1);
 /// The number of datanodes that are surveyed or notified concurrently.
 const QUERIES_MAX: usize = 32;
-/// The most backups that are kept because the metadata does not descend from them.
+/// The most backups that are kept because the metadata does not descend from them, once a restore is confirmed.
 const PROTECTED_MAX: usize = 4;
 /// The consecutive failures from which they are reported. One is normal when a datanode has just failed.
 const FAILURES_REPORTED: u32 = 2;
@@ -88,7 +89,7 @@ pub(super) struct Keeper {
     first_index: JournalIndex,
     history: u64,
     newest: Option<BackupDescriptor>,
-    /// The numbers of the last backups of other histories. Their files may be in no other metadata.
+    /// The numbers of the backups of other histories that are kept. Their files may be in no other metadata.
     protected: BTreeSet<u64>,
 }
 
@@ -157,7 +158,7 @@ impl Keeper {
         let known = self.plan.newest().map(|newest| newest.holders.clone());
         let mut holders = known.unwrap_or_default();
         let mut failure = Some(RoundError::NoDatanodes);
-        let mut last_of_history = BTreeMap::new();
+        let mut others = BTreeMap::<u64, BTreeSet<u64>>::new();
         let mut responses = self.query_all(live, |_| Kind::List(BackupRequest {}));
         while let Some((node, response)) = responses.next().await {
             let listed = match response {
@@ -170,8 +171,7 @@ impl Keeper {
             failure = None;
             let backups = listed.iter().filter_map(|listed| listed.backup.as_ref());
             for backup in backups.filter(|backup| !self.descends_from(backup)) {
-                let last: &mut u64 = last_of_history.entry(backup.history).or_default();
-                *last = backup.number.max(*last);
+                others.entry(backup.history).or_default().insert(backup.number);
             }
             let listed = listed.into_iter().next().unwrap_or_default();
             if listed.backup.as_ref().map(rank) > newest.as_ref().map(rank) {
@@ -191,11 +191,27 @@ impl Keeper {
             self.backups.driver.confirm(self.backups.driver.ticket()).await?;
         }
         if let Some(newest) = newest {
-            self.protected.extend(last_of_history.values().chain(&newest.protected));
-            while self.protected.len() > PROTECTED_MAX {
-                self.protected.pop_first();
-            }
+            self.protected.extend(&newest.protected);
+            self.protect(&others)?;
             self.learn(newest, holders);
+        }
+        Ok(())
+    }
+
+    /// Protects the backups in `others`, which are grouped by history: all until the restore is confirmed, and then
+    /// the last of each history.
+    fn protect(&mut self, others: &BTreeMap<u64, BTreeSet<u64>>) -> Result<(), FsError> {
+        let (gate, _) = self.backups.driver.peek(|tables| Ok(RestoreGate::of(tables)?));
+        let is_confirmed = !gate?.is_closed();
+        self.protected.extend(others.values().flatten());
+        if is_confirmed {
+            for earlier in others.values().flat_map(|numbers| numbers.iter().rev().skip(1)) {
+                self.protected.remove(earlier);
+            }
+        }
+        let limit = if is_confirmed { PROTECTED_MAX } else { KEEP_MAX as usize };
+        while self.protected.len() > limit {
+            self.protected.pop_first();
         }
         Ok(())
     }

@@ -41,6 +41,7 @@ mod garbage;
 mod hadoop;
 pub(crate) mod object;
 mod resolve;
+pub(crate) mod restore_gate;
 mod retry_cache;
 mod safe_mode;
 pub(crate) mod security;

@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use crate::audit::{AuditPaths, Origin};
 use crate::driver::Driver;
 use crate::engine::namespace::object::lifecycle;
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view;
 use crate::engine::records::{meta, security};
 use crate::metrics::Method;
@@ -95,7 +96,7 @@ impl Sweep<'_> {
         let rules = self.sweeper.driver.read(|tables| {
             let has_moved =
                 view::path_of(tables, self.id)?.is_none_or(|path| path != self.path.as_str());
-            if has_moved || view::is_in_safe_mode(tables)? {
+            if has_moved || view::is_in_safe_mode(tables)? || RestoreGate::of(tables)?.is_closed() {
                 return Ok(Lifecycle::default());
             }
             Ok(lifecycle::get(tables, self.id)?)

@@ -75,9 +75,15 @@ impl fmt::Display for ReportRecord {
             grouped(report.repairs_running),
             grouped(report.repairs_waiting)
         )?;
+        if self.0.restore_unconfirmed {
+            writeln!(
+                formatter,
+                "RESTORED     nothing expires or is converted until `doldam admin confirm-restore`"
+            )?;
+        }
         if report.unknown_replicas > 0 {
             let kept = counted(report.unknown_replicas, "replica", "replicas");
-            writeln!(formatter, "unknown      {kept}, see `doldam admin discard-unknown --help`")?;
+            writeln!(formatter, "unknown      {kept}, kept for other backups")?;
         }
         let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live);
         let leaving = report.datanodes.iter().filter(|node| node.mode != NodeMode::InService);

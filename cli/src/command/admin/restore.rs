@@ -18,7 +18,7 @@ use crate::session::Session;
 /// Create a namenode directory from a backup: a file, or the one that the datanodes keep.
 ///
 /// Needs no namenode. Run it as the user that runs the namenode, then start the namenode on DIR. Changes made after the
-/// backup are lost. Datanodes keep the replicas of newer files until `doldam admin discard-unknown`.
+/// backup are lost. You can restore another backup instead until you run `doldam admin confirm-restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -45,6 +45,10 @@ pub(crate) struct RestoreArgs {
     datanodes: DatanodeArgs,
 }
 
+/// What to do once the namenode runs on restored metadata.
+pub(crate) const CONFIRM_NEXT: &str = "then check the files, and run `doldam admin confirm-restore`; until then, \
+                                       nothing expires or is converted";
+
 /// A namenode directory that was restored.
 #[derive(Debug, Serialize)]
 struct RestoredDirectoryRecord {
@@ -63,7 +67,7 @@ impl fmt::Display for RestoredDirectoryRecord {
         let (Self { dir, cluster_id, .. }, time) = (self, utc(self.created_ms));
         write!(
             formatter,
-            "restored cluster {cluster_id} as of {time} to {dir}; start the namenode on it"
+            "restored cluster {cluster_id} as of {time} to {dir}; start the namenode on it\n{CONFIRM_NEXT}"
         )
     }
 }

@@ -11,6 +11,7 @@ use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
 
 use crate::command::admin::backup::in_thread;
+use crate::command::admin::restore::CONFIRM_NEXT;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::io_kind;
@@ -56,7 +57,8 @@ impl fmt::Display for RecoveredRecord {
         let Self { dir, cluster_id, journal_index, .. } = self;
         write!(
             formatter,
-            "recovered cluster {cluster_id} at journal index {journal_index} as a lone namenode; start it on {dir}"
+            "recovered cluster {cluster_id} at journal index {journal_index} as a lone namenode; start it on {dir}\n\
+             {CONFIRM_NEXT}"
         )
     }
 }

@@ -27,6 +27,13 @@ impl Alarm {
                         .to_owned(),
             }),
         );
+        found.extend(status.restore_unconfirmed.then(|| Self {
+            severity: Severity::Warning,
+            what: "a restore is not confirmed, so nothing expires or is converted, and deleting older files frees no \
+                   space"
+                .to_owned(),
+            next_step: "check the files and the lifecycle rules, then run `doldam admin confirm-restore`".to_owned(),
+        }));
         found.extend(foreign(status).into_iter().chain(slow(status)));
         found.extend(conflicts(status).chain(shared_names(status)).chain(ignored_racks(status)));
         // Exclude replaced datanodes. The alarm for a dead datanode advises restarting it, which is impossible for

@@ -9,6 +9,7 @@ use doldam_integration_tests::cluster::layout::Layout;
 
 use super::split::{BLOCK, LENGTH, SPLIT_BYTES, layout};
 use super::{cold_file, convert, expect, holder, wait_until_stored, whole_stripes};
+use crate::backup::confirm;
 
 fn back_up(cluster: &Cluster) {
     expect(cluster, &format!("admin backup {}", cluster.folder().join("backup").display()), 0, &[]);
@@ -68,14 +69,14 @@ async fn pieces_are_not_discarded_while_their_parity_is_offline() {
     start_from_backup(&mut cluster);
     let has_pieces = || async { client.report().await.ok().filter(|it| it.unknown_replicas == 3) };
     cluster.until("the pieces are reported", has_pieces).await;
-    expect(&cluster, "admin discard-unknown", 2, &["on offline datanodes (2)", "start those"]);
+    expect(&cluster, "admin confirm-restore", 2, &["on offline datanodes (2)", "start those"]);
     // A namenode that no datanode has contacted has counted no unknown replica.
     cluster.namenode.kill();
     for node in (0..5).filter(|node| !parity.contains(node)) {
         cluster.datanodes[node].server.kill();
     }
     cluster.namenode.restart();
-    expect(&cluster, "admin discard-unknown", 2, &["on offline datanodes (5)"]);
+    expect(&cluster, "admin confirm-restore", 2, &["on offline datanodes (5)"]);
     cluster.datanodes.iter_mut().for_each(|node| node.server.restart());
     let read = || async { client.read("/f").await.ok() };
     assert!(cluster.until("the file is readable", read).await == content);
@@ -90,6 +91,41 @@ async fn a_file_that_was_converted_back_after_a_backup_survives_the_restore() {
     wait_until_stored(&cluster, 3 * LENGTH as u64).await;
     cluster.namenode.kill();
     restore(&mut cluster, "/cold/f", &content).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restoring_an_older_backup_keeps_the_stripe_that_a_newer_one_needs() {
+    let mut cluster = Cluster::start_as(layout(5)).await;
+    let (client, content) = (cluster.client().await, bytes(1, LENGTH));
+    let [backup, older, newer] =
+        ["backup", "older", "newer"].map(|name| cluster.folder().join(name));
+    client.write("/f", &content[..BLOCK]).await.unwrap();
+    back_up(&cluster);
+    fs::rename(&backup, &older).unwrap();
+    let mut writer = client.append("/f").open().await.unwrap();
+    writer.write_chunk(&content[BLOCK..]).await.unwrap();
+    writer.close().await.unwrap();
+    convert(&cluster, "rs-3-2", "/");
+    wait_until_stored(&cluster, SPLIT_BYTES).await;
+    back_up(&cluster);
+    fs::rename(&backup, &newer).unwrap();
+
+    cluster.namenode.kill();
+    fs::rename(&older, &backup).unwrap();
+    restore(&mut cluster, "/f", &content[..BLOCK]).await;
+    let is_released = || async {
+        let status = client.cluster_status().await.ok()?;
+        (status.erasure?.dissolving_stripes == 0 && status.report.unknown_replicas == 5)
+            .then_some(())
+    };
+    cluster.until("the stripe is released, and its members are kept", is_released).await;
+    client.write("/new", &content).await.unwrap();
+    let set = "ec set rs-3-2 / --after 0 --ignore-topology --wait --wait-max 1s";
+    expect(&cluster, set, 3, &["doldam admin confirm-restore"]);
+
+    cluster.namenode.kill();
+    fs::rename(&newer, &backup).unwrap();
+    restore(&mut cluster, "/f", &content).await;
 }
 
 /// With these, a frozen datanode stays live.
@@ -113,16 +149,15 @@ async fn begin_conversion(cluster: &Cluster) -> Vec<u8> {
     content
 }
 
-/// Starts the namenode from a copy of its directory that was made during a conversion. The datanodes also store
-/// `other_bytes`.
-async fn assert_a_copy_keeps_the_file(cluster: &mut Cluster, other_bytes: u64) {
+/// Starts the namenode from a copy of its directory that was made during a conversion.
+async fn assert_a_copy_keeps_the_file(cluster: &mut Cluster) {
     let content = begin_conversion(cluster).await;
     let (dir, copy) = (cluster.namenodes[0].dir.clone(), cluster.folder().join("copy"));
     cluster.namenode.freeze();
     assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success());
     cluster.namenode.thaw();
     cluster.datanodes[0].server.thaw();
-    wait_until_stored(cluster, SPLIT_BYTES + other_bytes).await;
+    wait_until_stored(cluster, SPLIT_BYTES).await;
 
     cluster.namenode.kill();
     fs::remove_dir_all(&dir).unwrap();
@@ -135,7 +170,7 @@ async fn assert_a_copy_keeps_the_file(cluster: &mut Cluster, other_bytes: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_the_namenode_from_the_middle_of_a_conversion_keeps_the_file() {
-    assert_a_copy_keeps_the_file(&mut patient_cluster().await, 0).await;
+    assert_a_copy_keeps_the_file(&mut patient_cluster().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,7 +184,8 @@ async fn a_copy_from_the_middle_of_a_conversion_keeps_the_file_after_an_earlier_
     cluster.wait_until_live(5).await;
     let has_orphans = || async { client.report().await.ok().filter(|it| it.unknown_replicas == 3) };
     cluster.until("the newer replicas are reported", has_orphans).await;
-    assert_a_copy_keeps_the_file(&mut cluster, 3 * BLOCK as u64).await;
+    confirm(&cluster).await;
+    assert_a_copy_keeps_the_file(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

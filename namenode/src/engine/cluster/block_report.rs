@@ -17,7 +17,7 @@
 //! replica does not confirm the node. The replica is first removed from its block's locations, and then the node is
 //! compared again.
 //!
-//! Replicas of unknown blocks that are kept after a restore ([`view::ReservedIdRanges`]) are not findings. They are
+//! Replicas of unknown blocks that are kept after a restore ([`RestoreGate`]) are not findings. They are
 //! added to the expected set, or the node would be compared endlessly.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,7 +28,9 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_runtime::limit::Limit;
 
 use super::Uptime;
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view::{self, ReplicaSum};
+use crate::engine::records::block_owners;
 use crate::engine::tables::{StoreError, Tables};
 
 /// The default for the longest time between two block reports of a node whose replica hash differs from the namenode's.
@@ -204,7 +206,7 @@ impl BlockReports {
             }
             Phase::Idle | Phase::AwaitBuckets { .. } | Phase::AwaitLists(_) => false,
         };
-        if !progress.unknown.is_empty() && !view::ReservedIdRanges::of(tables)?.keeps_any() {
+        if !progress.unknown.is_empty() && !RestoreGate::of(tables)?.is_closed() {
             progress.unknown.clear();
         }
         let mut ours = view::replica_sum(tables, node)?.fingerprint;
@@ -298,7 +300,7 @@ impl BlockReports {
 
         let mut current = current_replicas(tables, node, bucket)?;
         expected.retain(|block, identity| current.get(block) == Some(identity));
-        let skipped = view::ReservedIdRanges::of(tables)?;
+        let gate = RestoreGate::of(tables)?;
         let mut unknown = ReplicaSum::default();
         let mut findings = Vec::new();
         for replica in theirs {
@@ -309,7 +311,9 @@ impl BlockReports {
             }
             if current.get(&replica.block) == Some(&identity) {
                 current.remove(&replica.block);
-            } else if skipped.keeps(tables, replica.block)? {
+            } else if gate.protects(replica.block)
+                && block_owners::get(tables, replica.block)?.is_none()
+            {
                 unknown.fingerprint.add(replica);
                 unknown.count += 1;
             } else {

@@ -16,8 +16,8 @@ use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
 use super::{
-    Applied, NamespaceError, crowding, erasure, format, garbage, hadoop, object, retry_cache,
-    safe_mode, security,
+    Applied, NamespaceError, crowding, erasure, format, garbage, hadoop, object, restore_gate,
+    retry_cache, safe_mode, security,
 };
 use crate::engine::tables::{Changes, StoreError, Tables};
 
@@ -82,6 +82,9 @@ fn outcome_and_changes(
         return format::format(tables, command, format);
     }
     let is_replay = matches!(late, StaleRequests::Applied);
+    if !is_replay {
+        restore_gate::check(tables, command)?;
+    }
     let request = match &command.request {
         Some(id) => match retry_cache::look_up(tables, id, late)? {
             Lookup::New(request) => Some(request),

@@ -39,6 +39,7 @@ use super::ProposalEnd;
 use super::replication::Replication;
 use super::scheduler::Turn;
 use crate::engine::cluster::{Cluster, Uptime};
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view::{Member, Stripe};
 use crate::engine::placement::SeededRng;
 use crate::engine::records::{meta, stripes};
@@ -86,6 +87,9 @@ impl ErasureCoding {
         self.conversions.advance_batch(turn, replication, rng)?;
         if counters.sealed_stripes > 0 && !stripes::is_upgraded(turn.around.tables)? {
             self.conversions.upgrade_stripes(turn.scheduler);
+            return Ok(());
+        }
+        if RestoreGate::of(turn.around.tables)?.is_closed() {
             return Ok(());
         }
         self.file_scan.advance(&mut Round {

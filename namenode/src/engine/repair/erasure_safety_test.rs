@@ -302,6 +302,6 @@ fn committed_parity_rebuilds_a_lost_block_without_assuming_a_restore() {
         assert!(jobs.iter().any(|(.., job)| job.kind() == Kind::Rebuild));
         assert_eq!(world.good(block).iter().filter(|node| **node != offline).count(), 3);
         assert_eq!(world.block(block).stripe, None);
-        assert!(!ReservedIdRanges::of(&world.tables).unwrap().keeps_any());
+        assert_eq!(ReservedIdRanges::of(&world.tables).unwrap().kept().next(), None);
     }
 }

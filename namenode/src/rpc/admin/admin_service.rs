@@ -172,7 +172,7 @@ service!(
             request: Request<wire::DiscardUnknownRequest>,
         ) -> Result<Response<wire::DiscardUnknownResponse>, Status> {
             let answer = async {
-                let what = "discard unknown replicas";
+                let what = "confirm a restore";
                 self.callers.check_superuser(&request, what).await?;
                 self.restore_guard.discard_unknown().await
             };

@@ -12,6 +12,7 @@ use crate::engine::cluster::Cluster;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::erasure::policy::{Exemption, Goal};
 use crate::engine::namespace::erasure::shape::Shape;
+use crate::engine::namespace::restore_gate::{HELD_BACK, RestoreGate};
 use crate::engine::namespace::view::{self, Block, Stripe};
 use crate::engine::placement::stripe::obstacle;
 use crate::engine::records::{inodes, meta};
@@ -37,6 +38,7 @@ pub(super) struct FileSurvey {
     replication: u32,
     /// Whether the repair planner has found no space to convert stripes back.
     lacks_space: bool,
+    gate: RestoreGate,
     /// The last stripe that was added, and whether it is misplaced.
     last_stripe: Option<(InodeId, bool)>,
     summary: wire::FileErasure,
@@ -60,6 +62,7 @@ impl FileSurvey {
             run: 0..0,
             replication: 0,
             lacks_space: cluster_state.repair().lacks_space,
+            gate: RestoreGate::of(tables)?,
             last_stripe: None,
             summary: wire::FileErasure::default(),
         };
@@ -104,6 +107,9 @@ impl FileSurvey {
         let kept_free = self.kept_free(stripe);
         if stripe.state != StripeState::Sealed || kept_free.is_some() {
             self.summary.pending_bytes += block.length;
+            if stripe.state != StripeState::Dissolving && !stripe.must_dissolve {
+                self.note_gate();
+            }
         }
         if let Some((_, is_misplaced)) = self.last_stripe.filter(|(id, _)| *id == stripe.id) {
             return is_misplaced;
@@ -164,6 +170,15 @@ impl FileSurvey {
         while let Some(layout) = self.due.and_then(|shape| shape.next_stripe(run.clone())) {
             self.summary.pending_bytes += layout.length;
             run.start += layout.length;
+            self.note_gate();
+        }
+    }
+
+    /// Says that the bytes which the policy would convert are held back, if they are.
+    fn note_gate(&mut self) {
+        if self.gate.is_closed() {
+            self.summary.is_blocked = true;
+            HELD_BACK.clone_into(&mut self.summary.why_replicated);
         }
     }
 

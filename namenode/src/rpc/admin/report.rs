@@ -102,6 +102,7 @@ impl Reports {
             journal_sync_us: self.metrics.recent_journal_us(self.seams.clock.now()),
             calls: self.metrics.calls_of_clients(),
             unknown_replicas,
+            restore_unconfirmed: self.restore_guard.is_unconfirmed().await?,
             namenode_capacity: disk.total,
             namenode_available: disk.available,
             refused: self.admission.refused_datanodes(),

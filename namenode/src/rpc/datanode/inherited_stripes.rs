@@ -129,7 +129,7 @@ impl RestoreGuard {
         warn!(
             "blocks that were being converted have lost their replicas, so this may be an old copy of the namenode's \
              directory: they are rebuilt from their stripes if possible, and orphaned replicas are kept until \
-             `doldam admin discard-unknown`"
+             `doldam admin confirm-restore`"
         );
         Ok(false)
     }

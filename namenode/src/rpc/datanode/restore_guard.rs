@@ -21,6 +21,7 @@ use super::inherited_stripes::InheritedStripes;
 use crate::control::shared_state::ClusterState;
 use crate::driver::Driver;
 use crate::engine::cluster::{Node, Session};
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view::{self, ReservedIdRanges};
 use crate::rpc::Leader;
 
@@ -87,7 +88,7 @@ impl RestoreGuard {
         warn!(
             %node, %last_block, %first_newer,
             "a datanode has blocks that are newer than the namespace, so this is an old copy of the namenode's \
-             directory: new blocks get higher ids, and orphaned replicas are kept until `doldam admin discard-unknown`"
+             directory: new blocks get higher ids, and nothing is deleted until `doldam admin confirm-restore`"
         );
         Ok(())
     }
@@ -117,19 +118,22 @@ impl RestoreGuard {
     /// Returns the number of orphaned replicas found so far. These belong to blocks that are newer than the restored
     /// metadata, and are protected from deletion.
     pub(in crate::rpc) async fn unknown_replicas(&self) -> Result<u64, FsError> {
-        let keeps_any =
-            self.driver.read(|tables| Ok(ReservedIdRanges::of(tables)?.keeps_any())).await?;
-        Ok(if keeps_any { self.cluster_state.unknown_replicas() } else { 0 })
+        Ok(if self.is_unconfirmed().await? { self.cluster_state.unknown_replicas() } else { 0 })
     }
 
-    /// Stops protecting the orphaned replicas. They are deleted when each datanode's block report is next compared.
+    pub(in crate::rpc) async fn is_unconfirmed(&self) -> Result<bool, FsError> {
+        self.driver.read(|tables| Ok(RestoreGate::of(tables)?.is_closed())).await
+    }
+
+    /// Confirms the restore. The orphaned replicas are deleted when each datanode's block report is next compared.
     pub(in crate::rpc) async fn discard_unknown(&self) -> Result<DiscardUnknownResponse, FsError> {
-        if !self.orphan_ids().await?.is_empty() {
+        let was_unconfirmed = self.is_unconfirmed().await?;
+        if was_unconfirmed {
             self.check_no_parity_is_awaited()?;
         }
         let replicas = self.unknown_replicas().await?;
         self.driver.propose(None, Change::DiscardUnknown(DiscardUnknownCommand {})).await?;
-        info!(replicas, "an administrator discarded unknown replicas");
+        info!(replicas, was_unconfirmed, "an administrator confirmed the restore");
         Ok(DiscardUnknownResponse { replicas })
     }
 

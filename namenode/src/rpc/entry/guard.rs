@@ -108,7 +108,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("AdminService", "Repair") => (Rule::Superuser("see the re-replication queue"), false),
         ("AdminService", "Balance") => administrative("control the balancer"),
         ("AdminService", "SetNodeMode") => administrative("change the service state of datanodes"),
-        ("AdminService", "DiscardUnknown") => administrative("discard unknown replicas"),
+        ("AdminService", "DiscardUnknown") => administrative("confirm a restore"),
         ("AdminService", "ScaleNodes") => administrative("scale datanodes"),
         ("AdminService", "ForgetNode") => administrative("forget datanodes"),
         ("AdminService", "ResumeRepair") => administrative("end a repair pause"),

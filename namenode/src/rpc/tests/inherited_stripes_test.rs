@@ -90,6 +90,6 @@ async fn a_stripe_whose_block_is_lost_is_salvaged_without_assuming_a_restore() {
         driver.read(|tables| Ok((view::stripe(tables, id)?, ReservedIdRanges::of(tables)?)));
     let (stripe, reserved) = found.await.unwrap();
     assert!(stripe.unwrap().is_adopted);
-    assert!(!reserved.keeps_any());
+    assert_eq!(reserved.kept().next(), None);
     tasks.shutdown(TIMEOUT).await.unwrap();
 }

@@ -42,11 +42,6 @@ impl ReservedIdRanges {
         meta::skipped_blocks(tables).map(Self)
     }
 
-    /// Whether any range still protects replicas of unknown blocks from deletion.
-    pub fn keeps_any(&self) -> bool {
-        self.0.ranges.iter().any(|range| !range.discarded)
-    }
-
     /// Returns the ranges that still protect replicas of unknown blocks.
     pub fn kept(&self) -> impl Iterator<Item = Range<u64>> {
         let first =
@@ -111,10 +106,10 @@ pub(crate) fn skip(
     Ok(Kind::Done(Done {}))
 }
 
-/// Stops protecting the replicas of blocks that the restored metadata does not know, so that they are deleted.
+/// Confirms the restore: opens its gate, so that the replicas of blocks that the metadata does not know are deleted.
 pub(crate) fn discard(txn: &mut Transaction<'_>) -> Result<Kind, NamespaceError> {
     let known = ReservedIdRanges::of(&txn.set)?;
-    if known.keeps_any() {
+    if known.kept().next().is_some() {
         let ReservedIdRanges(mut known) = known;
         known.ranges.iter_mut().for_each(|range| range.discarded = true);
         meta::put_skipped_blocks(&mut txn.set, &known);

@@ -24,6 +24,7 @@ use super::homes::{homes_to_seal, may_be_home};
 use super::jobs::{Job, positions};
 use super::scan::Finding;
 use crate::engine::cluster::{Cluster, Uptime};
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view::{self, Stripe};
 use crate::engine::placement::SeededRng;
 use crate::engine::records::stripes;
@@ -176,7 +177,9 @@ impl Conversions {
                 self.lacks_space.note(attempt == Attempt::NoSpace);
             }
             StripeState::Encoding | StripeState::Encoded => {
-                self.encode(turn, replication, stripe, rng);
+                if !RestoreGate::of(turn.around.tables)?.is_closed() {
+                    self.encode(turn, replication, stripe, rng);
+                }
             }
             StripeState::Sealed => _ = self.active.remove(&stripe.id),
             StripeState::Dissolving => {

@@ -13,6 +13,7 @@ use super::over_replicated::{self, Removal};
 use super::pending_removals::PendingRemoval;
 use super::{ReplicaSets, SuspectedFault};
 use crate::engine::cluster::{Cluster, Node, Uptime};
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::repair::ProposalEnd;
 use crate::engine::repair::assess::Assessment;
@@ -177,7 +178,7 @@ impl ReplicaSets {
 
     /// Returns whether `node` may delete its replica: the replica is not listed, is not being added (see
     /// [`pending_additions`](super::pending_additions)), and enough others remain. If the block was deleted, none need
-    /// remain.
+    /// remain, unless the [`RestoreGate`] protects it.
     fn may_delete(
         &self,
         turn: &Turn<'_>,
@@ -187,7 +188,15 @@ impl ReplicaSets {
         if self.pending_additions.is_under_way(&(node, deletion.block, deletion.generation)) {
             return Ok(false);
         }
-        let Some(block) = view::block(turn.around.tables, deletion.block)? else { return Ok(true) };
+        let block = view::block(turn.around.tables, deletion.block)?;
+        let has_others =
+            |block: &Block| block.generation == deletion.generation && block.wanted > 0;
+        if !block.as_ref().is_some_and(has_others)
+            && RestoreGate::of(turn.around.tables)?.protects(deletion.block)
+        {
+            return Ok(false);
+        }
+        let Some(block) = block else { return Ok(true) };
         let is_current = block.generation == deletion.generation;
         let is_listed = block.good.contains(&node) || block.bad.contains(&node);
         // The deletion must not hit a new replica that is being copied to the same node.

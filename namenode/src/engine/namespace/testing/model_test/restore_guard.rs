@@ -1,7 +1,7 @@
-//! Models a restore from an older copy: ids continue beyond those that datanodes have reported.
+//! Models a confirmed restore from an older copy: ids continue beyond those that datanodes have reported.
 
-use doldam_proto::wire::SkipBlocksCommand;
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{DiscardUnknownCommand, SkipBlocksCommand};
 
 use super::{Pair, view};
 
@@ -10,6 +10,7 @@ impl Pair {
         let first_block = view::next_block(&self.world.tables).unwrap().0;
         let last_block = first_block + beyond;
         self.world.own(Change::SkipBlocks(SkipBlocksCommand { first_block, last_block })).unwrap();
+        self.world.own(Change::DiscardUnknown(DiscardUnknownCommand {})).unwrap();
         let next = view::next_block(&self.world.tables).unwrap().0;
         assert!(next > last_block);
         self.model.skip_ids(next);
