@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
 pub(crate) mod activity;
+pub(crate) mod age_clock;
 pub(crate) mod backup_plan;
 pub mod cluster;
 pub mod deferred_flush;

@@ -14,6 +14,13 @@ const ROOTS: &str = "Command ErasurePolicy FailureDomains FileHold KerberosSetti
 
 /// The later fields. Each has the format version that its first use raises, or the reason why it needs none.
 const ADDED: &[(&str, u32, &str)] = &[
+    ("ClockHistory", 1, "format 5"),
+    ("ClockSpan", 1, "format 5"),
+    ("ClockSpan", 2, "format 5"),
+    ("ClockSpan", 3, "format 5"),
+    ("ClockSpan", 4, "format 5"),
+    ("ClockSpan", 5, "format 5"),
+    ("Command", 81, "format 5"),
     ("FormatCommand", 2, "format 5"),
     ("NewAccess", 7, "format 5"),
     ("NewAccess", 8, "format 5"),

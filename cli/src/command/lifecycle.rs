@@ -37,7 +37,7 @@ Examples:
         /// Apply the rule only to the paths that start with this text, relative to PATH.
         #[arg(long, value_name = "TEXT", value_parser = parse_prefix)]
         prefix: Option<String>,
-        /// Move files to the trash this long after they were last written, such as 30d.
+        /// Move files to the trash this long after they were last written, such as 30d. Whole days end at midnight UTC.
         #[arg(long, group = "action", value_name = "DURATION", value_parser = parse_age)]
         expire_after: Option<u64>,
         /// Abort multipart uploads this long after they began.

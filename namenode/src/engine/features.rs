@@ -45,6 +45,7 @@ pub(crate) const fn required_level(change: &Change) -> (Level, &'static str) {
         Change::SetNodeMode(command) if command.deletes_key => {
             (Level::SafeDefaults, "forgetting the datanodes of a scaled set")
         }
+        Change::NoteClock(_) => (Level::SafeDefaults, "the history of the wall clock"),
         Change::Abandon(_)
         | Change::AddReplica(_)
         | Change::AdoptOpenBlocks(_)

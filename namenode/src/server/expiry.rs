@@ -1,6 +1,7 @@
 //! The leader's sweeps for the files and uploads that [lifecycle rules](lifecycle) let expire.
 //!
-//! A sweep reads one page at a time, and acts as the user who set the rules, with that user's current groups.
+//! A sweep reads one page at a time, and acts as the user who set the rules, with that user's current groups. It
+//! measures ages with an [`AgeClock`], whose history is recorded once a directory has rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +17,14 @@ use doldam_proto::wire::{
     AbortUpload, Caller, ExpireFile, Lifecycle, ObjectCommand, ObjectName, UserRecord,
 };
 use doldam_runtime::clock::Clock;
-use futures::future::join_all;
+use futures::future::{join, join_all};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::audit::{AuditPaths, Origin};
 use crate::driver::Driver;
+use crate::engine::age_clock::{AgeClock, RECORD_EVERY_MS};
 use crate::engine::namespace::object::lifecycle;
 use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view;
@@ -34,6 +37,8 @@ const FIRST_WAIT_MAX: Duration = Duration::from_mins(1);
 /// The number of entries per page, and the pause after each.
 const PAGE_ENTRIES: usize = 128;
 const PAGE_PAUSE: Duration = Duration::from_millis(2);
+/// The interval between two readings of the wall clock.
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 
 /// What the sweeps may use.
 pub(super) struct Sweeper {
@@ -42,8 +47,53 @@ pub(super) struct Sweeper {
     pub(super) who: CallerContext,
 }
 
+impl Sweeper {
+    /// Returns `ages` after a new reading of the clocks.
+    fn sampled<'a>(&self, ages: &'a Mutex<AgeClock>) -> MutexGuard<'a, AgeClock> {
+        let mut ages = ages.lock();
+        ages.sample(self.clock.now(), self.clock.wall_ms());
+        ages
+    }
+}
+
 /// Sweeps all directories that have rules, with a pause of `interval` between two rounds.
 pub(super) async fn run(sweeper: Sweeper, interval: Duration) {
+    let (history, _) = sweeper.driver.peek(|tables| Ok(meta::clock_history(tables)?));
+    // A read fails only if this namenode is stopping, or no longer leads.
+    let Ok(history) = history else { return };
+    let ages = Mutex::new(AgeClock::resume(
+        history.unwrap_or_default(),
+        sweeper.clock.now(),
+        sweeper.clock.wall_ms(),
+    ));
+    join(record_clock(&sweeper, &ages), sweep_all(&sweeper, &ages, interval)).await;
+}
+
+/// Watches the wall clock, and records its history regularly and after each jump.
+async fn record_clock(sweeper: &Sweeper, ages: &Mutex<AgeClock>) {
+    let mut recorded = None;
+    loop {
+        let span = sweeper.sampled(ages).span_start();
+        let state = Some((span, sweeper.clock.now().as_millis() as u64 / RECORD_EVERY_MS));
+        let is_needed = || {
+            let (is_needed, _) = sweeper.driver.peek(|tables| {
+                Ok(meta::next_lifecycle(tables, InodeId(0))?.is_some()
+                    || meta::clock_history(tables)?.is_some())
+            });
+            is_needed.unwrap_or(false)
+        };
+        if recorded != state && is_needed() {
+            let history = ages.lock().history();
+            // A group refuses this until all of its members are upgraded. The sweeps need only the history in memory.
+            if sweeper.driver.propose(None, Change::NoteClock(history)).await.is_ok() {
+                recorded = state;
+            }
+        }
+        sleep(SAMPLE_EVERY).await;
+    }
+}
+
+async fn sweep_all(sweeper: &Sweeper, ages: &Mutex<AgeClock>, interval: Duration) {
     let mut wait = interval.min(FIRST_WAIT_MAX);
     while !wait.is_zero() {
         sleep(wait).await;
@@ -59,9 +109,7 @@ pub(super) async fn run(sweeper: Sweeper, interval: Duration) {
                 continue;
             };
             if !is_in_trash(&path) && hadoop_trash_user(&path).is_none() {
-                Sweep { sweeper: &sweeper, id, path, expired: 0, refused: 0, cause: None }
-                    .run()
-                    .await;
+                Sweep { sweeper, ages, id, path, expired: 0, refused: 0, cause: None }.run().await;
             }
         }
     }
@@ -70,6 +118,7 @@ pub(super) async fn run(sweeper: Sweeper, interval: Duration) {
 /// The sweep of one directory.
 struct Sweep<'a> {
     sweeper: &'a Sweeper,
+    ages: &'a Mutex<AgeClock>,
     id: InodeId,
     path: FsPath,
     expired: u64,
@@ -153,11 +202,10 @@ impl Sweep<'_> {
                 .driver
                 .read(|tables| view::walk(tables, top, cursor, PAGE_ENTRIES))
                 .await?;
-            let now_ms = self.sweeper.clock.wall_ms();
             let mut due = Vec::new();
             for file in &page.files {
                 if let Some(key) = self.key_of(&file.path)
-                    && lifecycle::has_expired(&rules, key, file, now_ms)
+                    && lifecycle::has_expired(&rules, key, file, &*self.sweeper.sampled(self.ages))
                 {
                     let name = ObjectName { bucket: self.path.to_string(), key: key.to_owned() };
                     due.push(ObjectCommand {
@@ -190,12 +238,15 @@ impl Sweep<'_> {
                 .read(|tables| view::uploads_below(tables, &caller, &self.path, &from))
                 .await?;
             for upload in page.uploads {
-                let age_ms = self.sweeper.clock.wall_ms().saturating_sub(upload.created_ms);
                 let path = format!("{}/{}", upload.bucket, upload.key);
-                if self
-                    .key_of(&path)
-                    .is_some_and(|key| lifecycle::is_abandoned(&rules, key, age_ms))
-                {
+                if self.key_of(&path).is_some_and(|key| {
+                    lifecycle::is_abandoned(
+                        &rules,
+                        key,
+                        upload.created_ms,
+                        &*self.sweeper.sampled(self.ages),
+                    )
+                }) {
                     let name = Some(ObjectName { bucket: upload.bucket, key: upload.key });
                     let change = Some(ObjectChange::AbortUpload(AbortUpload {
                         upload_id: upload.upload_id,

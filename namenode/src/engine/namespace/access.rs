@@ -187,6 +187,7 @@ impl ChangeCheck<'_> {
             | Change::MarkBadReplica(_)
             | Change::CollectGarbage(_)
             | Change::ExpireTrash(_)
+            | Change::NoteClock(_)
             | Change::NoteReads(_)
             | Change::ForgetRequests(_)
             | Change::CountTotals(_)

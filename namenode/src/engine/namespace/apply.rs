@@ -149,6 +149,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::ChangeAcl(command) => acl::change(txn, command),
         Change::SetAutoBalance(command) => Ok(set_auto_balance(txn, command.on)),
         Change::SetSafeMode(command) => Ok(safe_mode::set(txn, *command)),
+        Change::NoteClock(history) => Ok(object::lifecycle::note_clock(txn, history)?),
         Change::NoteReads(command) => attributes::note_reads(txn, command),
         Change::SetXattr(command) => xattr::set(txn, command),
         Change::RemoveXattr(command) => xattr::remove(txn, command),

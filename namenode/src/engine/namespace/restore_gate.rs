@@ -103,6 +103,7 @@ fn destroys(change: &Change) -> bool {
         | Change::Format(_)
         | Change::IndexCrowded(_)
         | Change::Mkdir(_)
+        | Change::NoteClock(_)
         | Change::NoteReads(_)
         | Change::RecoverBlock(_)
         | Change::RegisterNode(_)

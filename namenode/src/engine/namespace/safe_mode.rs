@@ -62,6 +62,7 @@ pub(super) fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), Namesp
         | Change::MarkBadReplica(_)
         | Change::CollectGarbage(_)
         | Change::ForgetRequests(_)
+        | Change::NoteClock(_)
         | Change::NoteReads(_)
         | Change::CountTotals(_)
         | Change::Census(_)

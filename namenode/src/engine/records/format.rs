@@ -9,8 +9,8 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 /// The oldest version that this release writes.
 pub(crate) const BASELINE: u32 = 4;
-/// The version that adds the records `history` and `self_formatted`, and the commands of feature level 14 that keep
-/// data private.
+/// The version that adds the records `clock`, `history` and `self_formatted`, and the commands of feature level 14 that
+/// keep data private.
 pub(crate) const SAFE_DEFAULTS: u32 = 5;
 /// The newest version that this release reads.
 pub(crate) const NEWEST: u32 = SAFE_DEFAULTS;
@@ -69,7 +69,7 @@ pub(crate) fn of_record(table: Table, key: &[u8]) -> Option<u32> {
 fn of_meta(key: &[u8]) -> Option<u32> {
     let mut names = key.split(|byte| *byte == b'/');
     match (names.next()?, names.next()) {
-        (KEY | b"history" | b"self_formatted", None) => Some(SAFE_DEFAULTS),
+        (KEY | b"clock" | b"history" | b"self_formatted", None) => Some(SAFE_DEFAULTS),
         (
             b"cluster_id" | b"counters" | b"domains" | b"forgotten_to" | b"indexed_to" | b"links"
             | b"membership" | b"security" | b"skipped_blocks" | b"term" | b"trash_ms"

@@ -12,6 +12,7 @@
 //! - `upload_ms`: the clock by which multipart uploads age, u64. Absent until one starts to age.
 //! - `upload/` and an inode id (8 bytes): the value of `upload_ms` when that multipart upload began.
 //! - `lifecycle/` and an inode id (8 bytes): no value. It indexes the directories that have lifecycle rules.
+//! - `clock`: the `ClockHistory` by which lifecycle rules measure ages. Absent until a directory has such rules.
 //! - `links`: no value. The first symbolic link sets it.
 //! - `history`: a random u64 that the latest restore chose. Absent if the metadata was never restored.
 //! - `self_formatted`: no value. Present if the namenode created this cluster because it found its directory empty.
@@ -20,7 +21,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use doldam_proto::id::{ClusterId, InodeId};
-use doldam_proto::wire::{CountersRecord, Membership, SkippedBlocks};
+use doldam_proto::wire::{ClockHistory, CountersRecord, Membership, SkippedBlocks};
 
 use super::{Flow, damaged, decode, encode, exactly, format};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
@@ -36,6 +37,7 @@ const SNAPSHOTTABLE: &[u8] = b"snapshottable/";
 const LIFECYCLE: &[u8] = b"lifecycle/";
 const UPLOAD_MS: &[u8] = b"upload_ms";
 const UPLOAD: &[u8] = b"upload/";
+const CLOCK: &[u8] = b"clock";
 const LINKS: &[u8] = b"links";
 const SELF_FORMATTED: &[u8] = b"self_formatted";
 pub(crate) const HISTORY: &[u8] = b"history";
@@ -203,6 +205,20 @@ pub(crate) fn next_lifecycle(
     Ok(found)
 }
 
+/// Returns the history of the wall clock, if one was recorded.
+pub(crate) fn clock_history(tables: &dyn Tables) -> Result<Option<ClockHistory>, StoreError> {
+    tables.get(Table::Meta, CLOCK)?.map(|value| decode(Table::Meta, value)).transpose()
+}
+
+/// Sets the history of the wall clock.
+pub(crate) fn put_clock_history(
+    set: &mut WriteSet<'_>,
+    history: &ClockHistory,
+) -> Result<(), StoreError> {
+    set.put(Table::Meta, CLOCK, encode(history));
+    format::raise(set, format::SAFE_DEFAULTS)
+}
+
 /// Returns whether a symbolic link was ever created.
 pub(crate) fn has_links(tables: &dyn Tables) -> Result<bool, StoreError> {
     Ok(tables.get(Table::Meta, LINKS)?.is_some())
@@ -232,5 +248,5 @@ pub(crate) fn history(tables: &dyn Tables) -> Result<u64, StoreError> {
 
 /// Returns whether `key` names a record that changes in an idle cluster too: a clock, a position or the counters.
 pub(crate) fn is_bookkeeping(key: &[u8]) -> bool {
-    [COUNTERS, FORGOTTEN_TO, TRASH_MS, UPLOAD_MS].contains(&key)
+    [CLOCK, COUNTERS, FORGOTTEN_TO, TRASH_MS, UPLOAD_MS].contains(&key)
 }

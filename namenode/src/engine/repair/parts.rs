@@ -221,6 +221,7 @@ impl Parts {
             | Change::SetAttributes(_)
             | Change::SetXattr(_)
             | Change::RemoveXattr(_)
+            | Change::NoteClock(_)
             | Change::NoteReads(_)
             | Change::SetPolicy(_)
             | Change::CountTotals(_)

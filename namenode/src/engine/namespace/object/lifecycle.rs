@@ -1,7 +1,8 @@
 //! Lifecycle rules, by which old files and multipart uploads below a directory expire.
 //!
 //! The leader's sweep only proposes files. [`expire`] decides again, so a file that was replaced or a rule that was
-//! removed in between has no effect. Ages follow the wall clock, which is safe because files only move to the trash.
+//! removed in between has no effect. It needs only the wall clock, because the sweep has already asked the
+//! [`AgeClock`](crate::engine::age_clock::AgeClock), which is stricter.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::object::LIFECYCLE_RULES_MAX;
 use doldam_proto::trash::hadoop_trash_user;
 use doldam_proto::wire::outcome::Kind;
-use doldam_proto::wire::{Lifecycle, LifecycleRule, TrashCommand};
+use doldam_proto::wire::{ClockHistory, Done, Lifecycle, LifecycleRule, TrashCommand};
 
 use super::{Target, directory, invalid};
 use crate::engine::namespace::NamespaceError;
@@ -19,12 +20,39 @@ use crate::engine::namespace::resolve::lookup;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::trash::trash;
 use crate::engine::namespace::view::status_of;
-use crate::engine::records::{decode, inodes, xattrs};
+use crate::engine::records::{decode, inodes, meta, xattrs};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 /// The hidden extended attribute with a directory's [`Lifecycle`].
 pub(crate) const XATTR: &str = "system.lifecycle";
 const ID_CHARS_MAX: usize = 255;
+
+/// What rules ask of a clock. All times are in milliseconds.
+pub(crate) trait Time {
+    fn has_passed(&self, period_ms: u64, since_ms: u64) -> bool;
+    fn has_reached(&self, time_ms: u64) -> bool;
+}
+
+/// The time of a command.
+struct WallTime(u64);
+
+impl Time for WallTime {
+    fn has_passed(&self, period_ms: u64, since_ms: u64) -> bool {
+        self.0.saturating_sub(since_ms) >= period_ms
+    }
+
+    fn has_reached(&self, time_ms: u64) -> bool {
+        self.0 >= time_ms
+    }
+}
+
+pub(in crate::engine::namespace) fn note_clock(
+    txn: &mut Transaction<'_>,
+    history: &ClockHistory,
+) -> Result<Kind, StoreError> {
+    meta::put_clock_history(&mut txn.set, history)?;
+    Ok(Kind::Done(Done {}))
+}
 
 /// Returns the rules of a directory, which may be none.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<Lifecycle, StoreError> {
@@ -62,18 +90,27 @@ pub(crate) fn has_expired(
     rules: &[LifecycleRule],
     key: &str,
     file: &FileStatus,
-    now_ms: u64,
+    time: &impl Time,
 ) -> bool {
-    let age_ms = now_ms.saturating_sub(file.modified_ms.max(file.created_ms));
+    let is_older = |period_ms| {
+        time.has_passed(period_ms, file.modified_ms) && time.has_passed(period_ms, file.created_ms)
+    };
     let is_due = |rule: &LifecycleRule| {
-        (1..=age_ms).contains(&rule.expire_after_ms) || (1..=now_ms).contains(&rule.expire_at_ms)
+        (rule.expire_after_ms != 0 && is_older(rule.expire_after_ms))
+            || (rule.expire_at_ms != 0 && time.has_reached(rule.expire_at_ms))
     };
     !file.is_dir() && !file.being_written && matching(rules, key).any(is_due)
 }
 
-/// Whether a multipart upload of `key` that began `age_ms` ago must be aborted.
-pub(crate) fn is_abandoned(rules: &[LifecycleRule], key: &str, age_ms: u64) -> bool {
-    matching(rules, key).any(|rule| (1..=age_ms).contains(&rule.abort_after_ms))
+/// Whether a multipart upload of `key` that began at `created_ms` must be aborted.
+pub(crate) fn is_abandoned(
+    rules: &[LifecycleRule],
+    key: &str,
+    created_ms: u64,
+    time: &impl Time,
+) -> bool {
+    matching(rules, key)
+        .any(|rule| rule.abort_after_ms != 0 && time.has_passed(rule.abort_after_ms, created_ms))
 }
 
 /// Returns the subdirectories in which files can expire, as keys. None of them contains another.
@@ -99,7 +136,12 @@ pub(super) fn expire(
     let record = inodes::require(&txn.set, id)?;
     if txn.caller().is_none_or(|caller| caller.user != user)
         || hadoop_trash_user(path).is_some()
-        || !has_expired(&rules, target.key, &status_of(String::new(), id, &record)?, txn.time_ms)
+        || !has_expired(
+            &rules,
+            target.key,
+            &status_of(String::new(), id, &record)?,
+            &WallTime(txn.time_ms),
+        )
     {
         return Err(FsError::FileChanged { path: path.to_string() }.into());
     }
