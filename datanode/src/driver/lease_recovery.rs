@@ -73,7 +73,10 @@ fn report_of(order_id: u64, key: ReplicaKey, recovered: Recovered) -> wire::Reco
 /// reported again.
 pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), StoreError> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
-    let take = match node.store.map.begin_take_over(key) {
+    let map = &node.store.map;
+    let claimed =
+        if order.from_newer { map.claim_to_recreate(key) } else { map.begin_take_over(key) };
+    let take = match claimed {
         Err(StoreError::Exists { .. }) => {
             let store = Arc::clone(&node.store);
             return in_thread(move || {

@@ -219,6 +219,7 @@ fn requests() -> Vec<Vec<u8>> {
         file_offset: 1 << 20,
         length: 4096,
         chaining_value: vec![9; 32].into(),
+        from_newer: false,
     };
     let of_kind = |kind| wire::Order { kind: Some(kind), ..order.clone() };
     let recover = of_kind(wire::order::Kind::Recover(recover));

@@ -100,6 +100,44 @@ async fn nothing_expires_and_no_older_replica_is_deleted_until_the_restore_is_co
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_grew_after_the_backup_is_repaired_and_keeps_both_lengths() {
+    let mut cluster = Cluster::start(3).await;
+    let [older, newer] = ["older", "newer"].map(|name| cluster.folder().join(name));
+    let (client, content) = (cluster.client().await, bytes(1, 300_000));
+    let append = async |bytes: &[u8]| {
+        let mut writer = client.append("/log").open().await.unwrap();
+        writer.write_chunk(bytes).await.unwrap();
+        writer.close().await.unwrap();
+    };
+    client.write("/log", &content[..200_000]).await.unwrap();
+    expect(&cluster, &["admin", "backup", text(&older)], 0, "saved");
+    for piece in content[200_000..].chunks(20_000) {
+        append(piece).await;
+    }
+    expect(&cluster, &["admin", "backup", text(&newer)], 0, "saved");
+    let has_replicas = async |cluster: &Cluster, count| {
+        let is_so = || async {
+            let report = cluster.report().await?;
+            (report.datanodes.iter().map(|node| node.replicas).sum::<u64>() == count).then_some(())
+        };
+        cluster.until("the datanodes have the replicas", is_so).await;
+    };
+    has_replicas(&cluster, 3).await;
+
+    cluster.namenode.kill();
+    restore(&mut cluster, &older).await;
+    cluster.wait_until_fsck("/log", 0).await;
+    assert!(client.read("/log").await.unwrap() == content[..200_000]);
+    append(b"other bytes").await;
+
+    cluster.namenode.kill();
+    restore(&mut cluster, &newer).await;
+    assert!(client.read("/log").await.unwrap() == content);
+    confirm(&cluster).await;
+    cluster.wait_until_healed("/").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_under_write_load_restores_every_file_acknowledged_before_it() {
     // A small limit on uncheckpointed changes (`overlay_bytes`) forces checkpoints during the backup.
     let mut cluster = Cluster::start_as(Layout::new(3).settings("overlay_bytes = \"32KiB\"")).await;

@@ -46,6 +46,9 @@ pub(crate) const fn required_level(change: &Change) -> (Level, &'static str) {
             (Level::SafeDefaults, "forgetting the datanodes of a scaled set")
         }
         Change::NoteClock(_) => (Level::SafeDefaults, "the history of the wall clock"),
+        Change::NoteGeneration(_) => {
+            (Level::SafeDefaults, "skipping generation stamps after a restore")
+        }
         Change::Abandon(_)
         | Change::AddReplica(_)
         | Change::AdoptOpenBlocks(_)

@@ -361,6 +361,7 @@ impl LeaseRecoveryPlanner {
             file_offset: what.file_offset,
             length: agreed.length,
             chaining_value: agreed.chaining_value.to_bytes(),
+            from_newer: false,
         });
         let nodes = agreed.nodes.clone();
         let ordered = nodes.into_iter().map(|node| (node, self.order(node, kind.clone(), timeout)));

@@ -91,6 +91,8 @@ pub struct FinishOrder {
     pub length: u64,
     /// The hash that the kept bytes must have.
     pub chaining_value: ChainingValue,
+    /// Whether to copy the bytes from a replica with a newer generation stamp, which restored metadata does not know.
+    pub from_newer: bool,
 }
 
 /// A command to copy a replica to other datanodes.
@@ -212,6 +214,7 @@ impl TryFrom<wire::FinishOrder> for FinishOrder {
             file_offset: finish.file_offset,
             length: finish.length,
             chaining_value: ChainingValue(value32("chaining_value", &finish.chaining_value)?),
+            from_newer: finish.from_newer,
         })
     }
 }

@@ -93,6 +93,24 @@ impl ReplicaMap {
         self.begin(key, &mut state)
     }
 
+    /// Claims the replica `key`, although newer generation stamps exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica already exists or is being written.
+    pub(crate) fn claim_to_recreate(
+        self: &Arc<Self>,
+        key: ReplicaKey,
+    ) -> Result<TakeOver, StoreError> {
+        let mut state = self.lock();
+        state.check_absent(key)?;
+        state
+            .open
+            .take(key, Claimed::Taken)
+            .map_err(|refusal| StoreError::refused(key, refusal))?;
+        Ok(TakeOver { key, fenced: CancellationToken::new(), claim: Claim::held(self, key) })
+    }
+
     /// Claims a block for lease recovery, and rejects older generation stamps from here on. A replica with this
     /// generation stamp may already exist.
     ///

@@ -183,7 +183,11 @@ impl BlockStore {
         let value = order.chaining_value;
         let start =
             Start { file_offset: order.file_offset, length, value, length_max: order.length };
-        let (partial, tree) = self.take_over(take, start)?;
+        let (partial, tree) = if order.from_newer {
+            self.copy_from_newer(take, start)?
+        } else {
+            self.take_over(take, start)?
+        };
         let Some(digest) = tree.digest() else { return Err(StoreError::NotFound { key }) };
         partial.publish(&tree, &digest, true)?;
         self.reports.event(key, ReplicaEvent::Stored { length, value });

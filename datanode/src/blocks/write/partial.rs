@@ -65,6 +65,7 @@ pub(super) enum Content {
 }
 
 /// A block that is being received.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct PartialReplica {
     pub(crate) store: Arc<BlockStore>,
     pub(crate) volume: Arc<Volume>,
@@ -75,6 +76,8 @@ pub(crate) struct PartialReplica {
     pub(crate) published: bool,
     /// Set if a re-replicated block has the wrong hash or could not be finalized, so that its prefix must not be kept.
     pub(crate) spoiled: bool,
+    /// Set if the block is copied from a replica with a newer generation stamp, which therefore does not fence it.
+    pub(super) is_recreated: bool,
     reservation: Reservation,
     length_max: u64,
     /// The offset at which the preallocated space ends, or `None` if preallocation was never tried.
@@ -180,6 +183,7 @@ impl BlockStore {
             purpose,
             published: false,
             spoiled: false,
+            is_recreated: false,
             reservation,
             length_max,
             fenced,

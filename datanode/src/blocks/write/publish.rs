@@ -206,7 +206,13 @@ impl PartialReplica {
 
     /// Checks that no newer generation stamp has fenced this writer, which must not finalize the block in that case.
     fn check_newest(&self) -> Result<(), StoreError> {
-        match self.store.map.lock().newer_than(self.key, self.purpose) {
+        match self
+            .store
+            .map
+            .lock()
+            .newer_than(self.key, self.purpose)
+            .filter(|_| !self.is_recreated)
+        {
             Some(found) => Err(StoreError::OtherGeneration { key: self.key, found }),
             None => Ok(()),
         }

@@ -108,6 +108,45 @@ impl BlockStore {
         Err(refusal)
     }
 
+    /// Like [`take_over`](Self::take_over), but copies the prefix from a replica with a newer generation stamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no such replica has that prefix, or the disk returns an error.
+    pub(super) fn copy_from_newer(
+        self: &Arc<Self>,
+        take: TakeOver,
+        start: Start,
+    ) -> Result<(PartialReplica, BlockTree), StoreError> {
+        let TakeOver { key, fenced, claim } = take;
+        let mut held = self.map.lock().held(key);
+        held.retain(|it| {
+            !it.is_open && it.generation > key.generation && it.length >= start.length
+        });
+        for source in held {
+            let from = ReplicaKey { generation: source.generation, ..key };
+            let replica = self.replicas.open(from)?;
+            let groups = replica.groups(start.length)?;
+            if replica.sidecar.header().file_offset != start.file_offset
+                || !groups_match_hash(&groups, &start.value)
+            {
+                continue;
+            }
+            let bytes =
+                Bytes { key: from, data: &replica.data, path: &replica.data_path, groups: &groups };
+            let tree =
+                tree_of(from, bytes.data, bytes.path, start.file_offset, start.length, &groups)?;
+            let (volume, mut reservation) = self.disks.choose_volume(start.length)?;
+            reservation.used(start.length); // The copy reserves its own space.
+            let file = self.copy_to(&volume, key, start, bytes)?;
+            let mut partial =
+                self.partial(key, file, Purpose::Write, reservation, start.length, fenced, claim);
+            partial.is_recreated = true;
+            return Ok((partial, tree));
+        }
+        Err(StoreError::OtherBytes { key, length: start.length })
+    }
+
     /// Takes over an open block that its writer has abandoned.
     fn take_open(
         self: &Arc<Self>,

@@ -36,6 +36,7 @@ fn finish_order(generation: u64, content: &[u8]) -> FinishOrder {
         file_offset: 0,
         length: content.len() as u64,
         chaining_value: tree_of(0, content).1.chaining_value,
+        from_newer: false,
     }
 }
 

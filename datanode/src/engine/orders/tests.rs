@@ -170,6 +170,7 @@ fn lease_recovery_commands_run_before_queued_replica_checks() {
             file_offset: 0,
             length: 1,
             chaining_value: ChainingValue([1; 32]),
+            from_newer: false,
         };
         Order { id, deadline: Duration::from_secs(10), kind: OrderKind::Finish(finish) }
     };

@@ -68,6 +68,7 @@ fn recovery_queries_all_nodes_with_a_new_generation_stamp_and_finalizes_the_comm
         file_offset: 0,
         length: 2 * GROUP,
         chaining_value: value.to_bytes(),
+        from_newer: false,
     });
     assert_eq!(kinds, [finish.clone(), finish.clone(), finish]);
     world.settle();

@@ -168,6 +168,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::CreateSnapshot(command) => snapshot::create(txn, command),
         Change::DeleteSnapshot(command) => snapshot::delete(txn, command),
         Change::SkipBlocks(command) => restore_guard::skip(txn, *command),
+        Change::NoteGeneration(command) => restore_guard::note_generation(txn, *command),
         Change::DiscardUnknown(_) => restore_guard::discard(txn),
         Change::Hadoop(command) => hadoop::apply(txn, command),
         Change::Object(command) => object::apply(txn, command),

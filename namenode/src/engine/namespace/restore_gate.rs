@@ -104,6 +104,7 @@ fn destroys(change: &Change) -> bool {
         | Change::IndexCrowded(_)
         | Change::Mkdir(_)
         | Change::NoteClock(_)
+        | Change::NoteGeneration(_)
         | Change::NoteReads(_)
         | Change::RecoverBlock(_)
         | Change::RegisterNode(_)

@@ -63,6 +63,7 @@ pub(super) fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), Namesp
         | Change::CollectGarbage(_)
         | Change::ForgetRequests(_)
         | Change::NoteClock(_)
+        | Change::NoteGeneration(_)
         | Change::NoteReads(_)
         | Change::CountTotals(_)
         | Change::Census(_)

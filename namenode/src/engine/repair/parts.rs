@@ -222,6 +222,7 @@ impl Parts {
             | Change::SetXattr(_)
             | Change::RemoveXattr(_)
             | Change::NoteClock(_)
+            | Change::NoteGeneration(_)
             | Change::NoteReads(_)
             | Change::SetPolicy(_)
             | Change::CountTotals(_)

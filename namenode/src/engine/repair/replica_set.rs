@@ -4,6 +4,8 @@
 //! handles what datanodes [report](reports), and carries out the [removals](remove) that replication chooses.
 
 pub mod deletions;
+mod finish;
+mod newer_replicas;
 pub mod over_replicated;
 pub mod pending_additions;
 pub mod pending_removals;

@@ -17,17 +17,22 @@ use doldam_proto::FsError;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::BlockId;
 use doldam_proto::wire::outcome::Kind;
-use doldam_proto::wire::{Done, SkipBlocksCommand, SkippedBlocks, SkippedRange};
+use doldam_proto::wire::{
+    BlockRecord, Done, NoteGenerationCommand, SkipBlocksCommand, SkippedBlocks, SkippedRange,
+};
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::erasure::adopt::forget_unsealed;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{block_owners, meta};
+use crate::engine::namespace::write::open_block::newest;
+use crate::engine::records::{block_owners, blocks, format, meta};
 use crate::engine::tables::{StoreError, Tables};
 
 /// Block allocation resumes at a multiple of this value. The gap allows for datanodes that register later with even
 /// newer blocks.
 const ID_GAP: u64 = 1 << 32;
+/// No namenode issues generation stamps this large, so a datanode cannot exhaust them by reporting one.
+const GENERATION_MAX: u64 = 1 << 62;
 
 /// The ranges of block ids that may have been allocated after the backup from which this namenode was restored.
 #[derive(Debug, Clone, Default)]
@@ -103,6 +108,29 @@ pub(crate) fn skip(
     txn.counters.next_block = end;
     // Skip inode ids too: clients that opened a file before the restore still refer to it by inode id.
     txn.counters.next_inode += ID_GAP;
+    Ok(Kind::Done(Done {}))
+}
+
+/// Makes later writers of a block skip a generation stamp that was issued after the backup. Does nothing while the
+/// block is being written.
+pub(crate) fn note_generation(
+    txn: &mut Transaction<'_>,
+    command: NoteGenerationCommand,
+) -> Result<Kind, NamespaceError> {
+    if let Some((inode, index)) = block_owners::get(&txn.set, BlockId(command.block_id))?
+        && let Some(block) = blocks::get(&txn.set, inode, index)?
+        && block.committed
+        && block.open.is_none()
+        && (newest(&block) + 1..GENERATION_MAX).contains(&command.generation)
+    {
+        blocks::put(
+            &mut txn.set,
+            inode,
+            index,
+            &BlockRecord { last_generation: command.generation, ..block },
+        );
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+    }
     Ok(Kind::Done(Done {}))
 }
 

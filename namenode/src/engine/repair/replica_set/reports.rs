@@ -3,15 +3,15 @@
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::NodeId;
+use doldam_proto::wire::MarkBadReplicaCommand;
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{FinishOrder, MarkBadReplicaCommand, order};
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::deletions::{DeletionReason, Key};
+use super::finish::{Source, finish};
 use super::remove::propose_removal;
 use super::verifications::Priority;
-use super::{ReplicaSets, SuspectedFault};
-use crate::engine::cluster::Node;
+use super::{ReplicaSets, SuspectedFault, newer_replicas};
 use crate::engine::cluster::block_report::Finding;
 use crate::engine::namespace::view::{self, Block, ReplicaVerdict};
 use crate::engine::repair::assess::Assessment;
@@ -51,7 +51,7 @@ impl ReplicaSets {
         let (node, id, _) = key;
         let is_useless = if let Some(block) = block_of(turn.around.tables, key)? {
             if block.good.is_empty() {
-                finish(turn, node, &block);
+                finish(turn, node, &block, Source::Unfinished);
                 return Ok(());
             }
             // The block was committed. Keep the partial replica if a copy to the node is in progress. Also keep it if
@@ -177,7 +177,9 @@ impl ReplicaSets {
         if self.is_leaving(turn.now, &key) || self.pending_additions.is_under_way(&key) {
             return Ok(());
         }
-        match view::standing(tables, node, &replica)? {
+        let verdict = view::standing(tables, node, &replica)?;
+        newer_replicas::found(turn, node, &replica, verdict)?;
+        match verdict {
             ReplicaVerdict::Unlisted | ReplicaVerdict::Bad => {
                 self.found_unlisted(turn, node, &replica)
             }
@@ -217,27 +219,6 @@ impl ReplicaSets {
         self.verifications.request(turn.now, node, block.id, priority);
         Ok(())
     }
-}
-
-/// Commands a node to finalize its unfinished replica of a block that has no good replica left. A crash may have undone
-/// only the renames that finalized it. If all bytes are present and correct, the node finalizes the replica again and
-/// reports it.
-///
-/// Does nothing while the block is being written, because the writer or lease recovery may resume that very replica.
-/// The node will report it again.
-fn finish(turn: &mut Turn<'_>, node: NodeId, block: &Block) {
-    if block.being_written || !turn.around.cluster.node(node).is_some_and(Node::has_stream) {
-        return;
-    }
-    let kind = order::Kind::Finish(FinishOrder {
-        block_id: block.id.0,
-        generation: block.generation.0,
-        file_offset: block.offset,
-        length: block.length,
-        chaining_value: block.chaining_value.to_bytes(),
-    });
-    let timeout = turn.scheduler.timeout_for(block.length);
-    turn.scheduler.send(node, kind, timeout);
 }
 
 /// Returns the committed block of a replica, if it has the replica's generation stamp and wants replicas.
