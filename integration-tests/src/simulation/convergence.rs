@@ -105,7 +105,8 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
         Box::pin(backups::check(world, &actors[0].1)).await?;
     }
     check_reports(world, &actors[0].1).await?;
-    invariant::check(world)
+    invariant::check(world)?;
+    Box::pin(mixed::check_clocks_and_restores(world, &actors[0].1)).await
 }
 
 /// Compares the reports of a healthy cluster with the survival oracle.
@@ -196,7 +197,11 @@ pub(super) async fn until_healthy(
     }
 }
 
-async fn is_healthy(world: &World, client: &Client, is_late: bool) -> Result<(), String> {
+pub(super) async fn is_healthy(
+    world: &World,
+    client: &Client,
+    is_late: bool,
+) -> Result<(), String> {
     if !world.all_up() {
         return Err("a server is down".to_owned());
     }

@@ -9,16 +9,19 @@
 //! - The guarded `rewrites` with which a mount commits.
 //! - [`erasure`] coding of the files of all clients.
 //! - The `expiry` of a file during its download.
+//! - Lifecycle rules under wrong [`clocks`], and [`restores`] of older and newer backups.
 //! - Delegation [`tokens`], if the run is secured.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
 
 mod acls;
 mod administrator;
 mod bursts;
+pub mod clocks;
 pub mod erasure;
 pub(super) mod expiry;
 mod links;
 mod objects;
+pub mod restores;
 mod rewrites;
 pub mod tokens;
 
@@ -156,6 +159,20 @@ pub(super) async fn write_last(world: &World, client: &Client) -> Result<(), Vio
     let failed =
         |error: ClientError| Violation::new("a healthy cluster takes files", with_causes(&error));
     Box::pin(checks).await.map_err(failed)?.map_or(Ok(()), Err)
+}
+
+/// Runs the phases that come last, because the oracles of the clients know nothing of restores.
+pub(super) async fn check_clocks_and_restores(
+    world: &World,
+    client: &Client,
+) -> Result<(), Violation> {
+    // Certificates need true clocks.
+    if !world.settings.is_mixed || world.settings.is_secured {
+        return Ok(());
+    }
+    Box::pin(clocks::check(world, client)).await?;
+    Box::pin(restores::check(world, client)).await?;
+    crate::invariant::check(world)
 }
 
 /// Opens a file that asks for more replicas than there are datanodes, and deletes it while it is open.

@@ -6,7 +6,7 @@ use doldam_integration_tests::invariant::good_replicas_remain::{REMAIN, VERIFIED
 use doldam_integration_tests::invariant::stripes_protect_data::RIGHT_PARITY;
 use doldam_integration_tests::simulation::hadoop::deferred::SURVIVE;
 use doldam_integration_tests::simulation::limits::Limits;
-use doldam_integration_tests::simulation::mixed::{REPLICATION, RESERVATIONS};
+use doldam_integration_tests::simulation::mixed::{REPLICATION, RESERVATIONS, clocks, restores};
 use doldam_integration_tests::simulation::{Options, run};
 use doldam_integration_tests::test_size;
 use doldam_runtime::planted::Safeguard;
@@ -121,4 +121,17 @@ fn wrong_parity_is_discarded_before_any_replica_is_deleted() {
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn parity_that_is_deleted_too_early_is_found() {
     assert_missed(Safeguard::ParityUntilReplicated, &["intact without parity"]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_restore_that_destroys_anything_before_its_confirmation_is_found() {
+    assert_missed(Safeguard::KeepAfterRestore, &[restores::RESTORABLE]);
+    assert_missed(Safeguard::RefuseAfterRestore, &[restores::HELD_BACK]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_lifecycle_rule_that_trusts_the_wall_clock_is_found() {
+    assert_missed(Safeguard::AgeByRunningTime, &[clocks::ON_TIME]);
 }

@@ -8,6 +8,7 @@
 //! only up to [`DOWNTIME_MAX_MS`].
 
 use doldam_proto::wire::{ClockHistory, ClockSpan};
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::cluster::Uptime;
 use super::namespace::object::lifecycle::Time;
@@ -128,7 +129,9 @@ impl Time for AgeClock {
         let end_ms = since_ms.saturating_add(period_ms);
         let end_ms =
             if is_in_days { end_ms.div_ceil(DAY_MS).saturating_mul(DAY_MS) } else { end_ms };
-        self.wall_ms >= end_ms && self.age_ms(since_ms, is_in_days) >= period_ms
+        let is_old =
+            self.age_ms(since_ms, is_in_days) >= period_ms || is_off(Safeguard::AgeByRunningTime);
+        is_old && self.wall_ms >= end_ms
     }
 
     fn has_reached(&self, time_ms: u64) -> bool {

@@ -112,6 +112,12 @@ pub enum Safeguard {
     ConfirmEmptiness,
     /// By default, a write needs two datanodes.
     MinReplication,
+    /// Until a restore is confirmed, the namenode refuses its own destructive commands.
+    RefuseAfterRestore,
+    /// Until a restore is confirmed, the last replicas of older blocks are kept.
+    KeepAfterRestore,
+    /// Lifecycle rules also measure ages by the namenode's running time.
+    AgeByRunningTime,
 }
 
 impl Safeguard {
@@ -144,6 +150,9 @@ impl Safeguard {
         Self::ShortenSnapshots,
         Self::ConfirmEmptiness,
         Self::MinReplication,
+        Self::RefuseAfterRestore,
+        Self::KeepAfterRestore,
+        Self::AgeByRunningTime,
     ];
 }
 

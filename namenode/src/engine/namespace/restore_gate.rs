@@ -14,6 +14,7 @@ use doldam_proto::id::BlockId;
 use doldam_proto::wire::Command;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::erasure_command::Change as Step;
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::NamespaceError;
 use super::block_map::restore_guard::ReservedIdRanges;
@@ -49,7 +50,7 @@ impl RestoreGate {
 /// Refuses `command` if it is destructive automatic work, and the gate is closed.
 pub(super) fn check(tables: &dyn Tables, command: &Command) -> Result<(), NamespaceError> {
     let is_held = command.request.is_none() && command.change.as_ref().is_some_and(destroys);
-    if is_held && RestoreGate::of(tables)?.is_closed() {
+    if is_held && RestoreGate::of(tables)?.is_closed() && !is_off(Safeguard::RefuseAfterRestore) {
         let path = "automatic work".to_owned();
         return Err(FsError::NotAllowed { path, why: HELD_BACK.to_owned(), cause: None }.into());
     }

@@ -7,6 +7,7 @@ use doldam_proto::id::NodeId;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{DropOrder, RemoveReplicaCommand, order};
 use doldam_runtime::limit::Limit;
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::deletions::{DELETIONS_PENDING_MAX, Deletion, DeletionReason, Key};
 use super::over_replicated::{self, Removal};
@@ -193,6 +194,7 @@ impl ReplicaSets {
             |block: &Block| block.generation == deletion.generation && block.wanted > 0;
         if !block.as_ref().is_some_and(has_others)
             && RestoreGate::of(turn.around.tables)?.protects(deletion.block)
+            && !is_off(Safeguard::KeepAfterRestore)
         {
             return Ok(false);
         }
