@@ -19,6 +19,7 @@ pub mod group;
 pub mod id;
 pub mod limits;
 pub mod migrate;
+pub mod mirror;
 pub mod node;
 pub mod object;
 pub mod path;

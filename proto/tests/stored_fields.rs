@@ -28,6 +28,13 @@ const ADDED: &[(&str, u32, &str)] = &[
     ("NewAccess", 7, "format 5"),
     ("NewAccess", 8, "format 5"),
     ("SetNodeModeCommand", 9, "format 5"),
+    ("InodeRecord", 32, "format 5"),
+    ("EntryCommand", 7, "format 5"),
+    ("EntryRelink", 1, "format 5"),
+    ("EntryRelink", 2, "format 5"),
+    ("EntryRelink", 3, "format 5"),
+    ("EntryRelink", 4, "format 5"),
+    ("RequestId", 4, "format 5"),
     ("FlushCommand", 7, "it only refuses a command, and the journal has no refused ones"),
 ];
 

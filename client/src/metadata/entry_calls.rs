@@ -60,6 +60,10 @@ impl Metadata {
         Ok((entries, answer.more))
     }
 
+    pub(crate) fn ignore_quotas(&self) {
+        self.requests.ignore_quotas();
+    }
+
     /// Creates or updates the entry at `path`.
     pub(crate) async fn change_entry(
         &self,

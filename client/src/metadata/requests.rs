@@ -22,18 +22,24 @@ struct State {
     process: u32,
     next: u64,
     waiting: BTreeSet<u64>,
+    ignores_quotas: bool,
 }
 
 impl RequestIds {
     pub(super) fn new(random: Arc<dyn Random>) -> Self {
         let (client, process) = (ClientId(random.next_id()), std::process::id());
-        let state = State { client, process, next: 1, waiting: BTreeSet::new() };
+        let state =
+            State { client, process, next: 1, waiting: BTreeSet::new(), ignores_quotas: false };
         Self { random, state: Mutex::new(state) }
     }
 
     /// Returns the client id that these requests carry.
     pub(super) fn client(&self) -> ClientId {
         self.state().client
+    }
+
+    pub(super) fn ignore_quotas(&self) {
+        self.state().ignores_quotas = true;
     }
 
     /// Issues a new request id. The request counts as pending until the guard is dropped.
@@ -43,7 +49,13 @@ impl RequestIds {
         state.next += 1;
         state.waiting.insert(sequence);
         let answered_below = state.waiting.first().copied().unwrap_or(sequence);
-        RequestGuard { ids: self, client: state.client, sequence, answered_below }
+        RequestGuard {
+            ids: self,
+            client: state.client,
+            sequence,
+            answered_below,
+            ignores_quotas: state.ignores_quotas,
+        }
     }
 
     /// Locks the state, first generating a new client id if the process has forked. With the parent's id, the namenode
@@ -71,6 +83,7 @@ pub(super) struct RequestGuard<'a> {
     client: ClientId,
     sequence: u64,
     answered_below: u64,
+    ignores_quotas: bool,
 }
 
 impl RequestGuard<'_> {
@@ -82,6 +95,7 @@ impl RequestGuard<'_> {
             client_id: self.client.to_bytes(),
             sequence: self.sequence,
             answered_below: self.answered_below,
+            ignores_quotas: self.ignores_quotas,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use doldam_proto::wire::entry_command::Change;
 use doldam_proto::wire::{
-    EntryRemoval, EntryRename, EntryUpdate, ExpectedInodes, NewDirectory, NewLink,
+    EntryRelink, EntryRemoval, EntryRename, EntryUpdate, ExpectedInodes, NewDirectory, NewLink,
 };
 
 use crate::client::parse;
@@ -83,6 +83,20 @@ impl Client {
         entries_max: u32,
     ) -> Result<(Vec<FullEntry>, bool), ClientError> {
         self.metadata().full_entries(&parse(path)?, start_after.to_owned(), entries_max).await
+    }
+
+    /// For `doldam mirror`: moves an inode to `path`, and returns whether it was available. Only for superusers.
+    #[doc(hidden)]
+    pub async fn relink(&self, path: &str, relink: EntryRelink) -> Result<bool, ClientError> {
+        let answer =
+            self.metadata().send_entry_change(&parse(path)?, Change::Relink(relink)).await?;
+        Ok(answer.status.is_some())
+    }
+
+    /// For `doldam mirror`: exempts all further changes of this client from quotas, if its user is a superuser.
+    #[doc(hidden)]
+    pub fn ignore_quotas(&self) {
+        self.metadata().ignore_quotas();
     }
 
     /// Returns the target of the symbolic link at `path`. Cancel-safe.

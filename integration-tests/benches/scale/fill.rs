@@ -244,7 +244,10 @@ fn asked(sequence: u64) -> RequestContext {
     let answered_below = sequence.saturating_sub(2 * IN_FLIGHT as u64 + 2).max(1);
     let client_id = Bytes::from_static(&[7; 16]);
     let caller = Caller { user: "scale".to_owned(), superuser: true, ..Caller::default() };
-    RequestContext { request: RequestId { client_id, sequence, answered_below }, caller }
+    RequestContext {
+        request: RequestId { client_id, sequence, answered_below, ignores_quotas: false },
+        caller,
+    }
 }
 
 pub(crate) fn commit(block: u64, nodes: Vec<u32>) -> BlockCommit {

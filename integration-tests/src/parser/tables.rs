@@ -89,6 +89,7 @@ fn state(deleted: bool) -> MemoryTables {
             client_id: vec![5; 16].into(),
             sequence,
             answered_below: 0,
+            ignores_quotas: false,
         });
         let command = Command { change: Some(change), request, time_ms, ..Command::default() };
         let applied = apply(&tables, &command).expect("a sound state");

@@ -163,7 +163,7 @@ impl Raw {
 
     fn id(sequence: u64, answered_below: u64) -> RequestId {
         let client_id = vec![7; 16].into();
-        RequestId { client_id, sequence, answered_below }
+        RequestId { client_id, sequence, answered_below, ignores_quotas: false }
     }
 
     async fn mkdir(

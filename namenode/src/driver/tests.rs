@@ -92,8 +92,12 @@ impl Running {
 
 /// Creates `/d<number>`. The request id depends only on `number`, so a second call is a retry.
 async fn mkdir(driver: &Driver, number: u64) -> Result<Outcome, FsError> {
-    let request =
-        RequestId { client_id: CLIENT.to_vec().into(), sequence: number + 1, answered_below: 0 };
+    let request = RequestId {
+        client_id: CLIENT.to_vec().into(),
+        sequence: number + 1,
+        answered_below: 0,
+        ignores_quotas: false,
+    };
     let command = MkdirCommand {
         path: format!("/d{number}"),
         parents: false,

@@ -6,6 +6,7 @@
 //! journal always replays with its original effect.
 
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{EntryCommand, entry_command};
 
 use super::records::meta;
 use super::tables::{StoreError, Tables};
@@ -48,6 +49,9 @@ pub(crate) const fn required_level(change: &Change) -> (Level, &'static str) {
         Change::NoteClock(_) => (Level::SafeDefaults, "the history of the wall clock"),
         Change::NoteGeneration(_) => {
             (Level::SafeDefaults, "skipping generation stamps after a restore")
+        }
+        Change::Entry(EntryCommand { change: Some(entry_command::Change::Relink(_)), .. }) => {
+            (Level::SafeDefaults, "writing to the target of a mirror")
         }
         Change::Abandon(_)
         | Change::AddReplica(_)

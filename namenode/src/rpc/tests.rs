@@ -120,7 +120,12 @@ impl Server {
     /// Returns a fresh request id for the client `[id; 16]`.
     fn request(&self, id: u8) -> wire::RequestId {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        wire::RequestId { client_id: vec![id; 16].into(), sequence, answered_below: 0 }
+        wire::RequestId {
+            client_id: vec![id; 16].into(),
+            sequence,
+            answered_below: 0,
+            ignores_quotas: false,
+        }
     }
 
     fn create_request(&self, client: u8, path: &str) -> wire::CreateRequest {

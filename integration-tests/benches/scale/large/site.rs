@@ -142,7 +142,12 @@ impl Site {
         let files = self.files;
         let id = |sequence: u64| {
             let answered_below = sequence.saturating_sub(900);
-            Some(RequestId { client_id: vec![8; 16].into(), sequence, answered_below })
+            Some(RequestId {
+                client_id: vec![8; 16].into(),
+                sequence,
+                answered_below,
+                ignores_quotas: false,
+            })
         };
         let create = move |number| {
             let mut service = service.clone();

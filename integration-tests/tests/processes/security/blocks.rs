@@ -63,6 +63,7 @@ async fn target(cluster: &Cluster, operation: &str) -> Target {
             client_id: id.to_vec().into(),
             sequence: 1,
             answered_below: 1,
+            ignores_quotas: false,
         }),
         path,
         replication: 1,

@@ -68,8 +68,14 @@ async fn a_client_id_gives_no_access_to_the_leases_and_outcomes_of_another_user(
     let mut service = ClientServiceClient::new(channel);
     let ann = ann.key.expose();
     let bob = bob.key.expose();
-    let id =
-        |sequence| Some(RequestId { client_id: vec![1; 16].into(), sequence, answered_below: 1 });
+    let id = |sequence| {
+        Some(RequestId {
+            client_id: vec![1; 16].into(),
+            sequence,
+            answered_below: 1,
+            ignores_quotas: false,
+        })
+    };
     let create =
         CreateRequest { request: id(1), path: "/ann/open".to_owned(), ..CreateRequest::default() };
     let inode_id =

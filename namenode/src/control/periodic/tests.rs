@@ -105,7 +105,12 @@ impl World {
 
     /// Creates a file as `client` and leaves it open.
     async fn write(&self, client: ClientId) {
-        let request = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
+        let request = RequestId {
+            client_id: client.to_bytes(),
+            sequence: 1,
+            answered_below: 0,
+            ignores_quotas: false,
+        };
         let caller = Caller { superuser: true, ..Caller::default() };
         let create = CreateCommand {
             path: format!("/{client}"),

@@ -25,7 +25,12 @@ async fn fill(disk: &Arc<SimDisk>) -> Vec<BlockId> {
         running.driver.propose(None, register(node)).await.unwrap();
     }
     let propose = |sequence, change| {
-        let request = RequestId { client_id: CLIENT.to_vec().into(), sequence, answered_below: 0 };
+        let request = RequestId {
+            client_id: CLIENT.to_vec().into(),
+            sequence,
+            answered_below: 0,
+            ignores_quotas: false,
+        };
         let caller = Caller { superuser: true, ..Caller::default() };
         running.driver.propose(Some(RequestContext { request, caller }), change)
     };

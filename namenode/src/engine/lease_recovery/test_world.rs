@@ -313,6 +313,7 @@ impl World {
             client_id: CLIENT.to_vec().into(),
             sequence: self.sequence,
             answered_below: 0,
+            ignores_quotas: false,
         };
         let request = by_client.then_some(request);
         let command =

@@ -291,6 +291,10 @@ impl ChangeCheck<'_> {
                 let has_times = change.modified_ms.or(change.accessed_ms).is_some();
                 if has_times { &[Operation::SetTimes] } else { &[Operation::Stat] }
             }
+            Some(EntryChange::Relink(_)) => {
+                let what = "relink an entry".to_owned();
+                return Err(FsError::SuperuserOnly { user: self.caller.user.clone(), what }.into());
+            }
             None => &[],
         };
         operations.iter().try_for_each(|operation| self.meets(*operation, &target))

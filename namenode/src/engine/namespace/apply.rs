@@ -19,6 +19,8 @@ use super::{
     Applied, NamespaceError, crowding, erasure, format, garbage, hadoop, object, restore_gate,
     retry_cache, safe_mode, security,
 };
+use crate::engine::features::Rules;
+use crate::engine::records;
 use crate::engine::tables::{Changes, StoreError, Tables};
 
 /// Computes the outcome and the changes of `command` in the state `tables`.
@@ -103,8 +105,14 @@ fn outcome_and_changes(
         matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_))
             || object::only_frees(change)
             || entry::adds_nothing(change);
+    let ignores_quotas = command.request.as_ref().is_some_and(|request| request.ignores_quotas)
+        && txn.caller().is_none_or(|caller| caller.superuser)
+        && txn.follows(Rules::SafeDefaults);
+    if ignores_quotas {
+        records::format::raise(&mut txn.set, records::format::SAFE_DEFAULTS)?;
+    }
     let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };
-    let is_limited = (request.is_some() || of_hadoop.is_some()) && !gives_up;
+    let is_limited = (request.is_some() || of_hadoop.is_some()) && !gives_up && !ignores_quotas;
     erasure::settle(&mut txn)?;
     usage::settle(&mut txn, is_limited)?;
     copy_on_write::keep(&mut txn)?;

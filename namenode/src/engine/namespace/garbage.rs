@@ -21,16 +21,16 @@ use doldam_proto::wire::{
 };
 
 use super::attributes::xattr;
-use super::snapshot::deleted_open_files;
 use super::snapshot::reclaim::release;
 use super::snapshot::versions::Versions;
 use super::snapshot::visibility::{SnapshotRange, VisibilityResolver};
+use super::snapshot::{deleted_open_files, mirrored};
 use super::transaction::Transaction;
 use super::write::block::remove;
 use super::write::lease::abort_write;
 use super::{NamespaceError, erasure};
 use crate::engine::records::{
-    BREAK, CONTINUE, blocks, children, damaged, garbage, history, holds, inodes, pending,
+    BREAK, CONTINUE, blocks, children, damaged, format, garbage, history, holds, inodes, pending,
     snapshot_refs,
 };
 use crate::engine::tables::{StoreError, Table};
@@ -118,6 +118,11 @@ fn wait_for_snapshots(
     }
     if *left == 0 {
         return Ok(false);
+    }
+    let inode = inodes::require(&txn.set, id)?;
+    if !inode.is_uncharged && mirrored::keep_alone(txn, id)? {
+        inodes::put(&mut txn.set, id, &InodeRecord { is_uncharged: true, ..inode });
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
     }
     let record = snapshot_refs::get(&txn.set, id)?;
     snapshot_refs::put(&mut txn.set, id, &KeptRecord { is_waiting: true, ..record });
@@ -253,7 +258,8 @@ fn collectable_entries(
     directory: InodeId,
     names: Vec<(String, InodeId)>,
 ) -> Result<Vec<(String, InodeId, InodeRecord)>, StoreError> {
-    let waits = is_kept(txn, directory)?;
+    // Only an unlinked file can leave its owner's quota.
+    let waits = is_kept(txn, directory)? && !mirrored::keep_alone(txn, directory)?;
     let mut resolver = VisibilityResolver::new(&txn.set);
     let mut found = Vec::new();
     for (name, id) in names {

@@ -3,6 +3,7 @@
 pub(crate) mod copy_on_write;
 pub(crate) mod deleted_open_files;
 pub(crate) mod lost_bytes;
+pub(crate) mod mirrored;
 pub(crate) mod reclaim;
 pub(crate) mod snapshot_view;
 pub(crate) mod versions;
@@ -38,6 +39,7 @@ pub(super) fn create(
 ) -> Result<Kind, NamespaceError> {
     let (path, directory) = directory(txn, &command.path)?;
     let named = named(&path, &command.name)?;
+    mirrored::authorize(txn, &command.name)?;
     if snapshots::get(&txn.set, directory, &command.name)?.is_some() {
         return Err(already_exists(&named).into());
     }
@@ -55,7 +57,11 @@ pub(super) fn create(
         changes_noted: true,
         attributes_noted: txn.follows(Rules::Applications),
         census_done: census::is_done(&txn.counters),
-        payer: owners::payer_for(txn, directory)?,
+        payer: if mirrored::is_mirrors_name(txn, &command.name) {
+            String::new()
+        } else {
+            owners::payer_for(txn, directory, id)?
+        },
     };
     snapshots::put(&mut txn.set, directory, &command.name, &record);
     let after = TotalsRecord { snapshots: before.snapshots + 1, newest_snapshot: id, ..before };
@@ -71,6 +77,7 @@ pub(super) fn delete(
 ) -> Result<Kind, NamespaceError> {
     let (path, directory) = directory(txn, &command.path)?;
     let named = named(&path, &command.name)?;
+    mirrored::authorize(txn, &command.name)?;
     let gone = snapshots::get(&txn.set, directory, &command.name)?;
     let gone = gone.ok_or_else(|| not_found(&named))?;
     snapshots::delete(&mut txn.set, directory, &command.name);
@@ -101,6 +108,8 @@ pub(super) fn rename(
 ) -> Result<Kind, NamespaceError> {
     let (path, directory) = directory(txn, &command.path)?;
     let (from, to) = (named(&path, &command.from)?, named(&path, &command.to)?);
+    mirrored::authorize(txn, &command.from)?;
+    mirrored::authorize(txn, &command.to)?;
     let record =
         snapshots::get(&txn.set, directory, &command.from)?.ok_or_else(|| not_found(&from))?;
     if from != to {

@@ -5,5 +5,6 @@ pub(crate) mod entry;
 pub(crate) mod hadoop_trash;
 pub(crate) mod link;
 pub(crate) mod mkdir;
+mod relink;
 pub(crate) mod rename;
 pub(crate) mod trash;

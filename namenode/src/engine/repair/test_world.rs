@@ -359,6 +359,7 @@ impl World {
             client_id: CLIENT.to_vec().into(),
             sequence,
             answered_below: sequence,
+            ignores_quotas: false,
         };
         let command = Command {
             time_ms: 1,

@@ -16,7 +16,7 @@ pub(super) fn method_of(request: &wire::ChangeEntryRequest) -> Method {
         Some(EntryChange::Link(_)) => Method::Symlink,
         Some(EntryChange::Directory(_)) => Method::Mkdir,
         Some(EntryChange::Remove(_)) => Method::Delete,
-        Some(EntryChange::Rename(_)) => Method::Rename,
+        Some(EntryChange::Rename(_) | EntryChange::Relink(_)) => Method::Rename,
         Some(EntryChange::Update(_)) | None => Method::SetAttributes,
     }
 }
@@ -29,6 +29,8 @@ impl AuditPaths for Option<wire::EntryCommand> {
             paths.push(link.target.clone());
         } else if let Some(EntryChange::Rename(rename)) = &command.change {
             paths.push(rename.to.clone());
+        } else if let Some(EntryChange::Relink(relink)) = &command.change {
+            paths.insert(paths.len() - 1, relink.from.clone());
         }
     }
 }

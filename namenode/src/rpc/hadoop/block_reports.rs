@@ -160,7 +160,12 @@ impl Pipelines {
         // command again would be wrong: the pipeline then already lists a replacement datanode that does not have the
         // data yet.
         let client = client_id("resume:", &prost::Message::encode_to_vec(&command));
-        let once = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
+        let once = RequestId {
+            client_id: client.to_bytes(),
+            sequence: 1,
+            answered_below: 0,
+            ignores_quotas: false,
+        };
         command.targets = self.reach_minimum(inode, block, command.targets).await?;
         let outcome = self.driver.propose_hadoop(
             Some(once),

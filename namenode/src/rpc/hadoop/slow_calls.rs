@@ -149,7 +149,12 @@ mod tests {
     const LONG: Duration = Duration::from_secs(10);
 
     fn request() -> RequestId {
-        RequestId { client_id: vec![1; 16].into(), sequence: 1, answered_below: 0 }
+        RequestId {
+            client_id: vec![1; 16].into(),
+            sequence: 1,
+            answered_below: 0,
+            ignores_quotas: false,
+        }
     }
 
     async fn after(time: Duration, result: Invoked) -> Invoked {

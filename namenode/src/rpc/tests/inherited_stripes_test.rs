@@ -38,8 +38,12 @@ async fn open(dir: &Path) -> (Driver, BackgroundTasks) {
 /// Returns a stripe with committed parity, whose first block has only corrupt replicas.
 async fn damaged_stripe(driver: &Driver) -> InodeId {
     let ask = async |sequence: u64, change: Change| {
-        let request =
-            wire::RequestId { client_id: vec![1; 16].into(), sequence, answered_below: 0 };
+        let request = wire::RequestId {
+            client_id: vec![1; 16].into(),
+            sequence,
+            answered_below: 0,
+            ignores_quotas: false,
+        };
         let caller = wire::Caller { superuser: true, ..wire::Caller::default() };
         driver.propose(Some(RequestContext { request, caller }), change).await.unwrap()
     };

@@ -61,7 +61,12 @@ async fn paths_and_batches_are_bounded() {
 #[tokio::test]
 async fn changes_need_a_request_id_of_a_client() {
     let server = Server::start().await;
-    let bad = wire::RequestId { client_id: vec![1; 15].into(), sequence: 1, answered_below: 0 };
+    let bad = wire::RequestId {
+        client_id: vec![1; 15].into(),
+        sequence: 1,
+        answered_below: 0,
+        ignores_quotas: false,
+    };
     for request in [None, Some(bad)] {
         let mkdir = wire::MkdirRequest {
             request,

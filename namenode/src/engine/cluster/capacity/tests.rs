@@ -52,7 +52,12 @@ impl World {
     fn apply(&mut self, user: Option<&str>, change: Change) -> Option<outcome::Kind> {
         self.sequence += 1;
         let (client_id, sequence) = (CLIENT.to_bytes(), self.sequence);
-        let request = user.map(|_| wire::RequestId { client_id, sequence, answered_below: 0 });
+        let request = user.map(|_| wire::RequestId {
+            client_id,
+            sequence,
+            answered_below: 0,
+            ignores_quotas: false,
+        });
         let caller = user.map(|user| wire::Caller {
             user: user.to_owned(),
             superuser: true,

@@ -11,6 +11,8 @@
 //! | Snapshot | One name | The owner of its directory when it was created |
 //! | Old value saved for a snapshot | The length of its key and value | The owner of the snapshot's directory then |
 //!
+//! A [mirror's snapshots](mirrored) count for no user, and neither does what only they keep.
+//!
 //! Like [`usage`](super::usage), [`settle`] derives the differences from the command's changed records, modulo 2⁶⁴.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +31,7 @@ use doldam_proto::wire::{
 use super::census;
 use super::usage::QuotaViolation;
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::snapshot::mirrored;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{CONTINUE, blocks, children, decode, inodes, owners, xattrs};
 use crate::engine::tables::{StoreError, Table, Tables};
@@ -58,9 +61,13 @@ pub(crate) fn is_limited(change: &Change) -> bool {
     !matches!(change, Change::SetAttributes(_) | Change::RemoveXattr(_) | Change::DeleteSnapshot(_))
 }
 
-/// Returns the user who is charged for the snapshots of `directory`, or an empty name before the census.
-pub(crate) fn payer_for(txn: &Transaction<'_>, directory: InodeId) -> Result<String, StoreError> {
-    if !census::has_begun(&txn.counters) {
+/// Returns the user who is charged for a `snapshot` of `directory`. The name is empty if there is none.
+pub(crate) fn payer_for(
+    txn: &Transaction<'_>,
+    directory: InodeId,
+    snapshot: u64,
+) -> Result<String, StoreError> {
+    if !census::has_begun(&txn.counters) || mirrored::is_mirrors(txn, directory, snapshot)? {
         return Ok(String::new());
     }
     Ok(inodes::require(&txn.set, directory)?.owner)
@@ -80,17 +87,17 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
             continue;
         }
         match (if txn.is_new(id) { None } else { inodes::get(base, id)? }, after) {
-            (Some(was), Some(is)) if was.owner != is.owner => {
+            (Some(was), Some(is)) if payer(&was) != payer(&is) => {
                 ledger.add_inode(base, id, &was, REMOVED)?;
                 ledger.add_inode(&txn.set, id, &is, 1)?;
                 given_away.insert(id);
             }
             (Some(was), Some(is)) if was.parent_id != 0 && is.parent_id == 0 => {
-                ledger.add(&is.owner, 0, 0);
+                ledger.add(payer(&is), 0, 0);
             }
-            (None, Some(is)) => ledger.add(&is.owner, 1, is.link_target.len() as u64),
+            (None, Some(is)) => ledger.add(payer(&is), 1, is.link_target.len() as u64),
             (Some(was), None) => {
-                ledger.add(&was.owner, REMOVED, (was.link_target.len() as u64).wrapping_neg());
+                ledger.add(payer(&was), REMOVED, (was.link_target.len() as u64).wrapping_neg());
             }
             (Some(_), Some(_)) | (None, None) => {}
         }
@@ -115,6 +122,11 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
         ledger.of(user).space_needed = *space;
     }
     ledger.store(txn, is_limited)
+}
+
+/// Returns the user who is charged for an inode. The name is empty if there is none.
+fn payer(record: &InodeRecord) -> &str {
+    if record.is_uncharged { "" } else { &record.owner }
 }
 
 fn space_of_block(block: &BlockRecord) -> u64 {
@@ -176,7 +188,7 @@ impl Ledger {
                 CONTINUE
             })?;
         }
-        self.add(&record.owner, factor, space.wrapping_mul(factor));
+        self.add(payer(record), factor, space.wrapping_mul(factor));
         Ok(())
     }
 
@@ -221,8 +233,8 @@ impl Ledger {
         if more != 0 || is_new {
             let record = inodes::get(&txn.set, id)?
                 .map_or_else(|| inodes::require(txn.set.base(), id), Ok)?;
-            self.add(&record.owner, 0, more);
-            self.of(&record.owner).space_needed += u64::from(more == 0);
+            self.add(payer(&record), 0, more);
+            self.of(payer(&record)).space_needed += u64::from(more == 0);
         }
         Ok(())
     }

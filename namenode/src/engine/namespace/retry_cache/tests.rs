@@ -15,7 +15,12 @@ use crate::engine::namespace::{Watermarks, apply, apply_again};
 use crate::engine::tables::Table;
 
 fn command(sequence: u64, answered_below: u64, time_ms: u64, change: Change) -> Command {
-    let request = RequestId { client_id: client_id(5).to_bytes(), sequence, answered_below };
+    let request = RequestId {
+        client_id: client_id(5).to_bytes(),
+        sequence,
+        answered_below,
+        ignores_quotas: false,
+    };
     Command { time_ms, request: Some(request), change: Some(change), ..Command::default() }
 }
 
@@ -64,7 +69,12 @@ fn a_refused_request_may_succeed_later_under_the_same_id() {
 #[test]
 fn an_invalid_request_id_is_refused() {
     let mut world = World::new();
-    let good = RequestId { client_id: client_id(5).to_bytes(), sequence: 3, answered_below: 3 };
+    let good = RequestId {
+        client_id: client_id(5).to_bytes(),
+        sequence: 3,
+        answered_below: 3,
+        ignores_quotas: false,
+    };
     for (field, request) in [
         ("request.client_id", RequestId { client_id: "x".into(), ..good.clone() }),
         ("request.sequence", RequestId { sequence: 0, answered_below: 0, ..good.clone() }),
@@ -120,7 +130,12 @@ fn an_abandoned_request_has_no_effect_after_a_later_one_was_applied() {
     assert!(!world.exists("/late"));
     // In a journal replay the request is applied, because an older release may have accepted it.
     assert!(apply_again(&world.tables, &late).unwrap().outcome.is_ok());
-    let other = RequestId { client_id: client_id(6).to_bytes(), sequence: 1, answered_below: 1 };
+    let other = RequestId {
+        client_id: client_id(6).to_bytes(),
+        sequence: 1,
+        answered_below: 1,
+        ignores_quotas: false,
+    };
     world.run(Command { request: Some(other), ..late }).unwrap();
 }
 

@@ -18,6 +18,7 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::{BlockRecord, FileRecord, GarbageRecord, HistoryRecord, InodeRecord};
 use prost::Message;
 
+use super::mirrored;
 use super::versions::shows;
 use super::visibility::{SnapshotRange, VisibilityResolver};
 use crate::engine::namespace::NamespaceError;
@@ -29,7 +30,8 @@ use crate::engine::namespace::write::lease::Write;
 use crate::engine::namespace::write::open_block::seen;
 use crate::engine::namespace::write::truncated_blocks::{is_aside, position};
 use crate::engine::records::{
-    CONTINUE, block_owners, blocks, children, damaged, garbage, history, inodes, snapshot_refs,
+    CONTINUE, block_owners, blocks, children, damaged, format, garbage, history, inodes,
+    snapshot_refs,
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -81,7 +83,7 @@ fn store(
     for seen_by in resolver {
         let root = InodeId(seen_by.root_id);
         if history::find(&txn.set, table, key, root, seen_by.to)?.is_none() {
-            let payer = owners::payer_for(txn, root)?;
+            let payer = owners::payer_for(txn, root, seen_by.to)?;
             let record = HistoryRecord { value: value.cloned(), since: seen_by.from, payer };
             history::put(&mut txn.set, table, key, root, seen_by.to, &record);
             stored += 1;
@@ -208,7 +210,11 @@ pub(crate) fn detach_block(
     write: &Write,
     index: u32,
     block: &BlockRecord,
-) {
+) -> Result<(), StoreError> {
+    let is_uncharged = txn.detached_blocks_inode.is_none() && mirrored::keep_alone(txn, write.id)?;
+    if is_uncharged {
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+    }
     let away = txn.detached_blocks_inode.unwrap_or_else(|| {
         let id = txn.next_inode();
         let file = FileRecord { pending: None, ..write.file.clone() };
@@ -218,7 +224,8 @@ pub(crate) fn detach_block(
         } else {
             String::new()
         };
-        let record = InodeRecord { file: Some(file), owner, ..InodeRecord::default() };
+        let record =
+            InodeRecord { file: Some(file), owner, is_uncharged, ..InodeRecord::default() };
         inodes::put(&mut txn.set, id, &record);
         let entry = GarbageRecord { inode_id: id.0, ..GarbageRecord::default() };
         garbage::put(&mut txn.set, txn.counters.garbage_tail, &entry);
@@ -229,6 +236,7 @@ pub(crate) fn detach_block(
     blocks::delete(&mut txn.set, write.id, index);
     blocks::put(&mut txn.set, away, position(index), block);
     block_owners::put(&mut txn.set, BlockId(block.block_id), away, position(index));
+    Ok(())
 }
 
 /// Handles the blocks that this command moved to another inode. Each block's snapshot references are added to its new

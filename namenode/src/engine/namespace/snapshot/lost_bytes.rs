@@ -140,7 +140,7 @@ fn saved_totals(
         return Ok(record);
     }
     let value = txn.set.get(Table::Totals, &key)?;
-    Ok(HistoryRecord { value, since: 0, payer: owners::payer_for(txn, root)? })
+    Ok(HistoryRecord { value, since: 0, payer: owners::payer_for(txn, root, snapshot)? })
 }
 
 /// Returns the directories from the parent of `inode` up to `root`, or none if the inode is not in that tree.

@@ -8,7 +8,9 @@ use doldam_proto::wire::{GarbageRecord, HistoryRecord, KeptRecord};
 
 use super::copy_on_write::{block_of, references, remove_moved};
 use super::versions::shows;
+use crate::engine::features::Rules;
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::attributes::owners;
 use crate::engine::namespace::erasure::stripe;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{
@@ -29,7 +31,7 @@ pub(crate) fn release(
     for (table, key) in &slice {
         let found = history::find(&txn.set, *table, key, root, snapshot)?;
         let none = || damaged(Table::HistoryOf, format!("nothing is kept for snapshot {snapshot}"));
-        let (_, record) = found.filter(|(id, _)| *id == snapshot).ok_or_else(none)?;
+        let (_, mut record) = found.filter(|(id, _)| *id == snapshot).ok_or_else(none)?;
         history::delete(&mut txn.set, *table, key, root, snapshot);
         let sees_it = older != 0 && older >= record.since && {
             let next = history::find(&txn.set, *table, key, root, older)?;
@@ -39,6 +41,9 @@ pub(crate) fn release(
                     || shows(&txn.set, root, older, blocks::parse_key(key)?)?)
         };
         if sees_it {
+            if record.payer.is_empty() && txn.follows(Rules::SafeDefaults) {
+                record.payer = owners::payer_for(txn, root, older)?;
+            }
             history::put(&mut txn.set, *table, key, root, older, &record);
             if let Some(inode) = named(*table, &record)? {
                 let kept = snapshot_refs::get(&txn.set, inode)?;

@@ -116,6 +116,7 @@ impl World {
             client_id: client_id(client).to_bytes(),
             sequence: *sequence,
             answered_below: *sequence,
+            ignores_quotas: false,
         };
         Command {
             time_ms: self.time_ms,

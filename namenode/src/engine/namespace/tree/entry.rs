@@ -6,11 +6,11 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::entry_command::Change as EntryChange;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    DeleteCommand, EntryCommand, EntryRename, EntryUpdate, MkdirCommand, RenameCommand,
+    DeleteCommand, Done, EntryCommand, EntryRename, EntryUpdate, MkdirCommand, RenameCommand,
     SetAttributesCommand,
 };
 
-use super::{delete, link, mkdir, rename};
+use super::{delete, link, mkdir, relink, rename};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::visibility::Viewer;
 use crate::engine::namespace::attributes::set_attributes;
@@ -44,6 +44,11 @@ pub(crate) fn apply(
             check_inodes(&txn.set, &path, change.source)?;
             check_inodes(&txn.set, &parse(&change.to)?, change.target)?;
             return rename::rename(txn, &rename_of(&command.path, change));
+        }
+        Some(EntryChange::Relink(change)) => {
+            if !relink::relink(txn, &path, change)? {
+                return Ok(Kind::Done(Done {}));
+            }
         }
         None => {
             let why = "is missing or unknown".to_owned();

@@ -135,7 +135,7 @@ fn hand_over(
     for (index, before) in moved {
         if let Some(replaced) = blocks::get(&txn.set, target.id, index)? {
             if txn.counters.snapshots > 0 {
-                copy_on_write::detach_block(txn, target, index, &replaced);
+                copy_on_write::detach_block(txn, target, index, &replaced)?;
             } else {
                 remove(txn, target.id, index, &replaced)?;
             }

@@ -55,7 +55,7 @@ pub(crate) fn settle(
         let after = match step {
             // A snapshot may still need the truncated block.
             Step::Remove if is_aside(index) && txn.counters.snapshots > 0 => {
-                copy_on_write::detach_block(txn, write, index, &before);
+                copy_on_write::detach_block(txn, write, index, &before)?;
                 continue;
             }
             Step::Remove => {

@@ -173,6 +173,7 @@ impl Site {
             client_id: vec![1; 16].into(),
             sequence: unique().into(),
             answered_below: 0,
+            ignores_quotas: false,
         };
         let request = wire::ManageRequest { request: Some(id), change: Some(change) };
         self.client().manage(with_key(key, request)).await.map(drop)

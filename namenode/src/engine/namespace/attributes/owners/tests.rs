@@ -162,3 +162,54 @@ fn the_target_of_a_link_counts_until_it_is_collected() {
     world.collect_all(10);
     assert_eq!(usage(&world, "bob"), (0, 0));
 }
+
+const MIRRORED: &str = "mirror-0000000a-00000001-5";
+
+fn as_superuser(world: &mut World, change: Change) {
+    let user = world.caller.replace(caller("sue", &[]));
+    world.request(1, change).unwrap();
+    world.caller = user;
+}
+
+#[test]
+fn what_only_a_mirrors_snapshots_keep_counts_for_no_user() {
+    for has_own_snapshot in [false, true] {
+        let mut world = world(0, 0);
+        let empty = usage(&world, "ann");
+        world.mkdir("/d/sub");
+        world.write_file("/d/sub/f", &[BLOCK]);
+        if has_own_snapshot {
+            world.request(1, snapshot("/d", "own")).unwrap();
+        }
+        as_superuser(&mut world, snapshot("/d", MIRRORED));
+        world.request(1, delete("/d/sub", true)).unwrap();
+        world.collect_all(2);
+        if has_own_snapshot {
+            assert!(usage(&world, "ann").1 >= block_space());
+        } else {
+            assert_eq!(usage(&world, "ann"), empty);
+        }
+    }
+}
+
+#[test]
+fn an_owner_cannot_create_or_delete_a_mirrors_snapshot() {
+    let mut world = world(0, 0);
+    let is_refused = |result| matches!(result, Err(FsError::SuperuserOnly { .. }));
+    assert!(is_refused(world.request(1, snapshot("/d", MIRRORED))));
+    as_superuser(&mut world, snapshot("/d", MIRRORED));
+    assert!(is_refused(world.request(1, delete_snapshot("/d", MIRRORED))));
+    world.request(1, snapshot("/d", "mirror-1")).unwrap();
+    as_superuser(&mut world, delete_snapshot("/d", MIRRORED));
+}
+
+#[test]
+fn only_a_superusers_request_can_ignore_quotas() {
+    let mut world = world(1, 0);
+    for (user, is_allowed) in [("ann", false), ("sue", true)] {
+        world.caller = Some(Caller { user: "ann".to_owned(), ..caller(user, &[]) });
+        let mut command = world.command(1, mkdir("/d/x", false));
+        command.request.as_mut().unwrap().ignores_quotas = true;
+        assert_eq!(world.run(command).is_ok(), is_allowed);
+    }
+}
