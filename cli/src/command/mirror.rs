@@ -4,41 +4,46 @@
 //! See `docs/development/decisions/0071-mirroring.md`.
 
 mod apply;
+mod args;
 mod cluster;
 mod engine;
 mod location;
 mod metrics;
+mod parents;
 mod pass;
+mod plan;
+mod records;
+mod renames;
 mod site;
 #[cfg(test)]
 mod tests;
 mod walk;
 
-use std::cell::Cell;
-use std::fmt;
-use std::path::PathBuf;
+use std::cell::{Cell, RefCell};
+use std::io::IsTerminal;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::builder::BoolishValueParser;
 use doldam_runtime::access::Access;
 use doldam_runtime::http::{Endpoints, HttpPort, Listeners, Pages};
 use doldam_runtime::tasks::BackgroundTasks;
-use serde::Serialize;
 
+pub(crate) use self::args::MirrorArgs;
 use self::cluster::{ClusterSite, Throttle};
 use self::engine::exclusions::Exclusions;
-use self::engine::snapshots::{MIRRORED, PassId};
-use self::location::{Endpoint, Location};
+use self::engine::snapshots::Retention;
+use self::location::Endpoint;
 use self::metrics::Metrics;
 use self::pass::{Mirror, Report};
+use self::plan::{Plan, Step};
+use self::records::{PassRecord, PlannedStepRecord};
 use self::site::{Outcome, Site};
-use crate::args::{parse_address, parse_duration};
-use crate::command::sync::parse_rate;
+use crate::command::sync::filter;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
+use crate::output::messages::Messages;
+use crate::output::progress::Advance;
 use crate::output::size::{counted, human_bytes};
-use crate::output::time::utc;
 use crate::server::gateway;
 use crate::session::Session;
 use crate::transfer::resume::LeaseWait;
@@ -50,124 +55,10 @@ const PARALLEL_DEFAULT: u16 = 64;
 const STREAMS_DEFAULT: u16 = 8;
 /// The longest wait after a failed pass.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
-
-/// Keep a directory on another cluster up to date from snapshots.
-///
-/// Each pass copies what has changed since the previous one, and ends with a verified snapshot of the target. Renamed
-/// and appended files are not copied again. Owners, permissions, ACLs, extended attributes, modification times and
-/// links are kept, so the command needs a superuser on both clusters.
-///
-/// An interrupted pass resumes. A pass fails if another client has changed the target. To reverse the direction, swap
-/// the two sides.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  doldam mirror /data doldam://site-b/data
-  doldam mirror /data /data --source-credentials a.credentials --target-credentials b.credentials
-  doldam mirror /data doldam://b1,b2,b3/data --interval 1m --bwlimit 50M
-  doldam mirror --roll-back doldam://site-b/data    before applications switch to the target")]
-pub(crate) struct MirrorArgs {
-    /// The directory to copy: `/PATH`, or `doldam://HOST[:PORT]/PATH` with one or more comma-separated namenodes.
-    #[arg(value_name = "SOURCE", value_parser = Location::parse, required_unless_present = "roll_back")]
-    source: Option<Location>,
-
-    /// The directory of the copy, in the same form. It is created if it is missing.
-    #[arg(value_name = "TARGET", value_parser = Location::parse, required_unless_present = "roll_back")]
-    target: Option<Location>,
-
-    /// Authenticate to the source with this credentials file. It also supplies the default namenodes.
-    #[arg(long, value_name = "FILE")]
-    source_credentials: Option<PathBuf>,
-
-    /// Authenticate to the target with this credentials file. It also supplies the default namenodes.
-    #[arg(long, value_name = "FILE")]
-    target_credentials: Option<PathBuf>,
-
-    /// Keep running, and start a pass this often, such as 1m. Failed passes are reported and retried.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    interval: Option<Duration>,
-
-    /// Copy at most this much per second, such as 1.5M. A plain number means KiB, and 0 means no limit.
-    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
-    bwlimit: Option<u64>,
-
-    /// Copy this many files concurrently [default: 8, or 64 of up to 64 KiB].
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
-    parallel: Option<u16>,
-
-    /// Keep this many verified snapshots on the target.
-    #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=900))]
-    keep: u16,
-
-    /// Serve /metrics on this address [default: disabled].
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
-    metrics_listen: Option<String>,
-
-    /// Serve --metrics-listen on any address and to every account, although the cluster is not secured.
-    #[arg(long, env = "DOLDAM_INSECURE", value_parser = BoolishValueParser::new())]
-    insecure: bool,
-
-    /// Replace the target's own changes, after saving them in a snapshot. Also abandons an unfinished pass.
-    #[arg(long, conflicts_with = "interval")]
-    overwrite: bool,
-
-    /// Undo an unfinished pass on this target, without contacting its source.
-    #[arg(long, value_name = "TARGET", value_parser = Location::parse)]
-    #[arg(conflicts_with_all = ["source", "target", "source_credentials", "interval", "overwrite"])]
-    roll_back: Option<Location>,
-}
-
-/// A finished pass or roll-back. The counts exclude the work of interrupted runs.
-#[derive(Debug, Serialize)]
-struct PassRecord {
-    /// Name of the target's newest verified snapshot.
-    snapshot: String,
-    /// When the source was known to equal that snapshot, in milliseconds since the Unix epoch.
-    as_of_ms: u64,
-    /// Whether there was anything to do.
-    changed: bool,
-    /// Files and links that were created, replaced, appended to or truncated.
-    files: u64,
-    /// Bytes copied.
-    bytes: u64,
-    /// Entries renamed. A directory counts once.
-    renamed: u64,
-    /// Entries removed. A directory counts once.
-    removed: u64,
-}
-
-impl From<Report> for PassRecord {
-    fn from(report: Report) -> Self {
-        let changed = report.counts.is_some();
-        let counts = report.counts.unwrap_or_default();
-        Self {
-            snapshot: report.id.name(MIRRORED),
-            as_of_ms: report.as_of_ms,
-            changed,
-            files: counts.files.get(),
-            bytes: counts.bytes.get(),
-            renamed: counts.renamed.get(),
-            removed: counts.removed.get(),
-        }
-    }
-}
-
-impl fmt::Display for PassRecord {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { snapshot, renamed, removed, .. } = self;
-        if self.changed {
-            let files = counted(self.files, "file", "files");
-            write!(
-                formatter,
-                "copied {files} ({}), renamed {renamed}, removed {removed}",
-                human_bytes(self.bytes)
-            )?;
-        } else {
-            formatter.write_str("nothing to do")?;
-        }
-        write!(formatter, "; the snapshot {snapshot} has the source as of {}", utc(self.as_of_ms))
-    }
-}
+/// A shorter file is cloned for an append, which leaves its old version untouched.
+const IN_PLACE_BYTES_MIN: u64 = 1 << 20;
+/// How often a pass without a progress bar reports its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state that lasts from one pass to the next.
 struct Runner {
@@ -176,8 +67,9 @@ struct Runner {
     endpoints: [Endpoint; 2],
     sites: Option<[ClusterSite; 2]>,
     metrics: Metrics,
-    /// The pass to which the lag refers.
-    newest: Option<PassId>,
+    excluded: Exclusions,
+    /// Is told the bytes that are copied.
+    advance: Advance,
 }
 
 /// Brings the target up to date, once or until a signal arrives.
@@ -207,7 +99,15 @@ pub(crate) async fn run(session: &mut Session, args: MirrorArgs) -> CommandResul
     }
     session.output.ignore_closed_pipe();
     let interval = args.interval;
-    let mut runner = Runner { args, endpoints, sites: None, metrics, newest: None };
+    let excluded = exclusions(&args, &endpoints)?;
+    if interval.is_none() && !args.dry_run {
+        session.progress.start("mirror");
+    }
+    let advance = advance(session, &metrics);
+    let mut runner = Runner { args, endpoints, sites: None, metrics, excluded, advance };
+    if runner.args.dry_run {
+        return Box::pin(runner.dry_run(session)).await.map(|()| ExitCode::Done);
+    }
     let mut reported = None;
     loop {
         let start = session.now();
@@ -240,6 +140,27 @@ pub(crate) async fn run(session: &mut Session, args: MirrorArgs) -> CommandResul
     }
 }
 
+/// Returns the callback that counts copied bytes.
+fn advance(session: &Session, metrics: &Metrics) -> Advance {
+    let bar = session.progress.start_file("", Some(0)).advance();
+    let (copied, remaining) = (metrics.copied_bytes.clone(), metrics.remaining_bytes.clone());
+    Arc::new(move |bytes: u64| {
+        copied.inc_by(bytes);
+        remaining.set(remaining.get().saturating_sub_unsigned(bytes).max(0));
+        bar(bytes);
+    })
+}
+
+fn exclusions(args: &MirrorArgs, endpoints: &[Endpoint; 2]) -> Outcome<Exclusions> {
+    let roots = endpoints.each_ref().map(|endpoint| &endpoint.path);
+    filter::refuse_rooted(args.exclude.iter(), &roots.map(|root| root.as_str().into()))?;
+    let mut excluded = Exclusions::new(roots);
+    for pattern in filter::patterns(&args.exclude)? {
+        if pattern.is_path { &mut excluded.paths } else { &mut excluded.names }.push(pattern.steps);
+    }
+    Ok(excluded)
+}
+
 impl Runner {
     async fn open(&self, session: &Session, endpoint: &Endpoint) -> Outcome<ClusterSite> {
         let site = ClusterSite {
@@ -247,8 +168,8 @@ impl Runner {
             namenodes: endpoint.namenodes.join(","),
             root: endpoint.path.clone(),
             throttle: self.args.bwlimit.and_then(Throttle::new),
-            lease_wait: LeaseWait::new(&session.messages, &session.seams),
-            copied_bytes: self.metrics.copied_bytes.clone(),
+            lease_wait: LeaseWait::new(&session.messages, &session.seams).into(),
+            advance: Arc::clone(&self.advance),
             under_replicated: Cell::new(0),
         };
         site.check_access().await?;
@@ -273,47 +194,125 @@ impl Runner {
                 "name the other cluster with doldam://HOST/PATH, or with its credentials file",
             ));
         }
-        source.identity(false).await?;
+        source.identity().await?;
+        if self.args.roll_back.is_some() {
+            target.client.ignore_quotas();
+        }
         session.adopt(&target.client);
         Ok([source, target])
     }
 
-    async fn attempt(&mut self, session: &Session) -> Outcome<Report> {
-        let sites = match self.sites.take() {
-            Some(sites) => sites,
-            None => Box::pin(self.connect(session)).await?,
-        };
-        let [source, target] = &*self.sites.insert(sites);
-        let mut identities = [source.identity(false).await?, target.identity(true).await?];
-        identities.sort();
-        let hash = blake3::hash(identities.join(" ").as_bytes());
+    /// Returns the number that identifies this mirror in the names of its snapshots. It includes the exclusions,
+    /// because a pass skips what has not changed, and would not notice a path that is no longer excluded.
+    async fn pair(&self, sites: &[ClusterSite; 2]) -> Outcome<u32> {
+        let mut parts = vec![sites[0].identity().await?, sites[1].identity().await?];
+        parts.sort();
+        parts.extend(self.args.exclude.iter().cloned());
+        parts[2..].sort();
+        let hash = blake3::hash(parts.join(" ").as_bytes());
+        Ok(u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index])))
+    }
+
+    /// Calls `work` with the mirror between `sites`.
+    async fn with_mirror<T>(
+        &self,
+        sites: &[ClusterSite; 2],
+        messages: &Messages,
+        announce: &dyn Fn(&Plan),
+        work: impl AsyncFnOnce(&Mirror<'_, ClusterSite>) -> Outcome<T>,
+    ) -> Outcome<T> {
+        let [source, target] = sites;
+        if !self.args.ignore_parents && self.args.roll_back.is_none() {
+            Box::pin(parents::check(source, target)).await?;
+        }
         let streams_max = source.throttle.as_ref().map_or(usize::MAX, |it| it.limit.streams_max());
         let files_max = source.throttle.as_ref().map_or(usize::MAX, |it| it.files_max);
-        let excluded = Exclusions::new([&source.root, &target.root]);
-        let mirror = Mirror {
+        work(&Mirror {
             source,
             target,
-            pair: u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index])),
-            excluded: &excluded,
-            protected: &excluded.foreign_to(&target.root),
+            pair: self.pair(sites).await?,
+            excluded: &self.excluded,
+            protected: &self.excluded.foreign_to(&target.root),
             overwrites: self.args.overwrite,
-            keep: self.args.keep.into(),
+            retention: Retention { count: self.args.keep.into(), days: self.args.keep_days.into() },
+            removed_percent_max: self.args.max_delete,
             parallel: files_max.min(self.args.parallel.unwrap_or(PARALLEL_DEFAULT).into()),
             streams: streams_max.min(self.args.parallel.unwrap_or(STREAMS_DEFAULT).into()),
             rename_bytes_max: RENAME_BYTES_MAX,
-            warn: &|text| session.messages.warn(text),
+            in_place_bytes_min: IN_PLACE_BYTES_MIN,
+            warn: &|text| messages.warn(text),
+            announce,
+        })
+        .await
+    }
+
+    async fn dry_run(&self, session: &mut Session) -> Outcome {
+        let sites = Box::pin(self.connect(session)).await?;
+        let output = RefCell::new(&mut session.output);
+        let print = |action, path: &str, bytes| {
+            output.borrow_mut().record(&PlannedStepRecord::new(action, path, bytes))
         };
-        let base = mirror.history().await?.base;
-        if std::mem::replace(&mut self.newest, base) != base {
-            self.metrics.set_as_of(base.map_or(0, |id| id.time_ms));
+        let plan = if sites[1].stat("").await?.is_some() {
+            self.with_mirror(&sites, &session.messages, &|_| {}, async |mirror| {
+                mirror.dry_run(&print).await
+            })
+            .await?
+        } else {
+            let copied = Box::pin(plan::size_of(&sites[0], &self.excluded)).await?;
+            print(Step::Copy, "", copied.bytes)?;
+            Plan { copied, ..Plan::default() }
+        };
+        session.output.flush()?;
+        session.messages.note(&format!(
+            "a pass would copy {} ({}), and remove {} ({})",
+            counted(plan.copied.files, "file", "files"),
+            human_bytes(plan.copied.bytes),
+            counted(plan.removed.files, "file", "files"),
+            human_bytes(plan.removed.bytes)
+        ));
+        Ok(())
+    }
+
+    async fn attempt(&mut self, session: &Session) -> Outcome<Report> {
+        if self.sites.is_none() {
+            self.sites = Some(Box::pin(self.connect(session)).await?);
         }
-        let lock = Box::pin(target.lock()).await?;
-        let now_ms = session.seams.clock.wall_ms();
-        let result = match self.args.roll_back {
-            Some(_) => Box::pin(mirror.roll_back(now_ms)).await,
-            None => Box::pin(mirror.pass(now_ms)).await,
+        let sites = self.sites.as_ref().expect("the sites are connected");
+        let [source, target] = sites;
+        if target.stat("").await?.is_none() {
+            source.identity().await?;
+            Box::pin(parents::create_target(source, target)).await?;
+        }
+        let Metrics { copied_bytes, remaining_bytes, .. } = &self.metrics;
+        let before = copied_bytes.get();
+        let announce = |plan: &Plan| {
+            remaining_bytes.set(plan.copied.bytes.cast_signed());
+            session.progress.estimate_bytes(before + plan.copied.bytes);
         };
-        lock.release().await;
+        let run = self.with_mirror(sites, &session.messages, &announce, async |mirror| {
+            self.metrics.set_as_of(mirror.history().await?.as_of_ms.unwrap_or(0));
+            let lock = Box::pin(target.lock()).await?;
+            let now_ms = session.seams.clock.wall_ms();
+            let result = match self.args.roll_back {
+                Some(_) => Box::pin(mirror.roll_back(now_ms)).await,
+                None => Box::pin(mirror.pass(now_ms)).await,
+            };
+            lock.release().await;
+            result
+        });
+        let has_bar = self.args.interval.is_none() && std::io::stderr().is_terminal();
+        let mut run = Box::pin(run);
+        let result = loop {
+            match tokio::time::timeout(PROGRESS_INTERVAL, &mut run).await {
+                Ok(result) => break result,
+                Err(_) if has_bar => {}
+                Err(_) => session.messages.note(&format!(
+                    "mirror: copied {}, about {} left",
+                    human_bytes(copied_bytes.get() - before),
+                    human_bytes(remaining_bytes.get().cast_unsigned())
+                )),
+            }
+        };
         let files = target.under_replicated.take();
         if files > 0 {
             session.messages.warn(&format!(
@@ -324,7 +323,7 @@ impl Runner {
             ));
         }
         let report = result?;
-        self.newest = Some(report.id);
+        remaining_bytes.set(0);
         self.metrics.set_as_of(report.as_of_ms);
         Ok(report)
     }

@@ -5,7 +5,7 @@ mod change;
 mod directories;
 mod empty_source;
 mod endpoints;
-mod filter;
+pub(super) mod filter;
 mod hdfs;
 mod list_file;
 mod merge;

@@ -36,7 +36,7 @@ pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &Clien
 fn for_mirror(error: &ClientError) -> Option<&'static str> {
     Some(match (error, error.refusal()) {
         _ if error.is_out_of_space() => {
-            "add space to the target cluster, delete its `before-mirror` snapshots, or lower --keep"
+            "add space to the target cluster, delete its `before-mirror` snapshots, or lower --keep and --keep-days"
         }
         (ClientError::InvalidPath { .. }, _) => {
             "shorten that path on the source, and run once with --overwrite, which takes a new snapshot"

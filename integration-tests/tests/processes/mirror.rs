@@ -2,6 +2,7 @@
 
 mod faults;
 mod fixtures;
+mod safeguards;
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -185,9 +186,9 @@ async fn only_differences_are_copied_and_every_attribute_is_kept() {
         "mkdir /d/type",
         "mv /d/z/y /d/type/y",
     ]);
-    let record = a.catch_up(&b, &["--keep=2", "--bwlimit=10M"]).await;
-    assert_eq!([&record["bytes"], &record["renamed"]], [5, 3]);
-    assert_eq!([a.snapshots("").await.len(), b.snapshots("").await.len()], [1, 2]);
+    let record = a.catch_up(&b, &["--keep=2", "--keep-days=0", "--bwlimit=10M"]).await;
+    assert_eq!([&record["bytes"], &record["renamed"]], [5, 4]);
+    assert_eq!([a.snapshots("").await.len(), b.snapshots("mirror-").await.len()], [1, 2]);
 
     let mut rewrite = a.client.append("/d/type/y/f").truncate_to(2).open().await.unwrap();
     rewrite.write_chunk(b"another").await.unwrap();
@@ -275,14 +276,14 @@ async fn a_killed_mirror_resumes_within_a_file_and_an_unreadable_one_fails_the_p
 #[tokio::test(flavor = "multi_thread")]
 async fn a_roll_back_closes_the_file_that_a_killed_mirror_was_appending_to() {
     let (a, b) = sites(|| Layout::new(1)).await;
-    a.write("/d/log", 100).await;
+    a.write("/d/log", 1_100_000).await;
     a.catch_up(&b, &[]).await;
     let mirrored = a.tree("/d").await;
     let mut log = a.client.append("/d/log").open().await.unwrap();
     log.write_chunk(&bytes(1, 1 << 20)).await.unwrap();
-    let staged = format!("{STAGING}/file-{}", log.close().await.unwrap().status.inode.0);
+    log.close().await.unwrap();
     let mut process = a.spawn(a.mirror_to(&b, &["--bwlimit=16K"]));
-    let is_open = || async { b.client.stat(&staged).await.ok().filter(|it| it.being_written) };
+    let is_open = || async { b.client.stat("/d/log").await.ok().filter(|it| it.being_written) };
     b.cluster.until("the mirror appends", is_open).await;
     process.kill();
     expect(mirror(&["--roll-back"]).args(b.arguments("target", "/d")), 0, "undoing");
@@ -386,7 +387,6 @@ async fn a_pass_that_cannot_finish_names_the_remedy_and_can_be_rolled_back() {
         .mkdir(format!("/d{}", format!("/{}", "n".repeat(254)).repeat(16)), true)
         .await
         .unwrap();
-    a.run(&["rm /d/a"]);
     expect(&mut a.mirror_to(&b, &["--parallel=1"]), 2, "shorten");
     roll_back("undoing");
     assert_eq!(b.tree("/d").await, mirrored);

@@ -1,24 +1,32 @@
 //! Makes the target equal to a snapshot of the source, and verifies the result.
 //!
-//! Renamed entries first move to the *staging directory*, deepest first, which resolves cycles. One walk then puts them
-//! in their new places and makes all other changes. New and resized entries are finished in the staging directory too.
-//! So each entry outside it is absent, or has old or wanted values. A repeated walk continues from there, and knows
-//! that any other value is another client's.
+//! One walk makes all changes. New entries are finished in the *staging directory*, and then [`replace`] the old
+//! ones atomically. Renamed entries [move](moves) straight to their new paths, and their old directories are removed
+//! last. So readers always find a path that both states have. Each entry has its old or its wanted values: a repeated
+//! walk continues from there, and knows that any other value is another client's.
+//!
+//! While the entries of a directory mix both states, its mode is a *gate*, which gives only the access that both do.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+mod content;
+mod lost;
+mod moves;
+mod replace;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Semaphore;
 
-use super::engine::entry::{Action, Content, Edit, Node, Row};
+pub(super) use self::content::tidy_staging;
+pub(super) use self::lost::lost_copies;
+use super::engine::entry::{Edit, Node, Row};
 use super::engine::exclusions::Exclusions;
-use super::engine::renames::RenameSearch;
+use super::renames::Renames;
 use super::site::{Change, Outcome, Site};
 use super::walk::{DIFFERENCES_MAX, Rows, Trees, describe_change, enumerate, next_row};
 use crate::error::CommandError;
-use crate::exit_code::ExitCode;
 
 /// The staging directory. Directory copies skip names of this form.
 pub(super) const STAGING: &str = "/.mirror.doldam-part";
@@ -30,58 +38,48 @@ pub(super) struct Counts {
     pub(super) bytes: Cell<u64>,
     pub(super) renamed: Cell<u64>,
     pub(super) removed: Cell<u64>,
+    pub(super) repaired: Cell<u64>,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Renames {
-    /// The old path of each renamed entry, by its new path.
-    origins: BTreeMap<String, String>,
-    vacated: BTreeSet<String>,
-    pub(super) is_incomplete: bool,
-}
-
-impl Renames {
-    pub(super) async fn find<S: Site>(trees: &Trees<'_, S>, bytes_max: usize) -> Outcome<Self> {
-        let Some(base) = &trees.base else { return Ok(Self::default()) };
-        let mut search = RenameSearch::new(bytes_max);
-        while let Some([old, new]) = search.next_listing() {
-            let versions = [old.is_some(), false, new.is_some(), false];
-            let path = new.or_else(|| old.clone()).unwrap_or_default();
-            let origin = old.unwrap_or_else(|| path.clone());
-            // A roll-back must be able to remove the directories whose depth has failed a pass.
-            if !trees.source.is_addressable(&format!("{base}{origin}")) {
-                continue;
-            }
-            let mut rows = trees.list(&path, &origin, versions);
-            while let Some(row) = rows.next().await? {
-                let is_partial = trees.excluded.affects(&row.path);
-                search.note(row, is_partial);
-            }
-        }
-        let vacated = search.found.values().cloned().collect();
-        Ok(Self { origins: search.found, vacated, is_incomplete: search.is_incomplete })
-    }
+/// What an update does about the changes of other clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// It fails.
+    Careful,
+    Overwrite,
+    /// It overwrites them. The wanted snapshot is the target's own, so each entry gets its former inode back.
+    Undo,
 }
 
 /// One attempt to change the target.
 pub(super) struct Update<'a, S> {
     pub(super) trees: Trees<'a, S>,
     pub(super) renames: Renames,
-    /// The target's snapshot from before the first attempt, which tells the inodes to rename.
+    /// The target's snapshot from before the first attempt, which tells the inodes to move.
     pub(super) started: String,
-    pub(super) overwrites: bool,
+    pub(super) mode: Mode,
     /// The excluded paths that the mirror must not delete with their directory.
     pub(super) protected: &'a Exclusions,
     pub(super) parallel: usize,
     /// Has a permit for each large file that may be copied concurrently.
     pub(super) streams: Semaphore,
+    /// Shorter files are never appended to in place.
+    pub(super) in_place_bytes_min: u64,
+    /// The inodes that an earlier attempt was appending to in place.
+    pub(super) resized: BTreeSet<u64>,
+    /// Whether the target's cluster has lost blocks.
+    pub(super) has_losses: bool,
+    /// The files that a roll-back cannot cut back, because both of their versions are lost.
+    pub(super) abandoned: RefCell<BTreeSet<String>>,
     pub(super) counts: Counts,
 }
 
-/// A directory whose entries are being changed. Its last holder sets its modification time.
+/// A directory whose entries are being changed. Its last holder gives it its attributes.
 struct Parent {
-    path: String,
-    modified_ms: u64,
+    row: Row,
+    /// Whether it needs more than its modification time.
+    needs_edits: bool,
+    above: Option<Rc<Self>>,
 }
 
 /// Work that runs concurrently with the walk.
@@ -98,55 +96,61 @@ impl<'a, S: Site> Update<'a, S> {
     pub(super) async fn apply(&self) -> Outcome {
         let target = self.trees.target;
         target.change(STAGING, Change::PrivateDirectory).await?;
-        let mut levels: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
-        for origin in &self.renames.vacated {
-            levels.entry(origin.matches('/').count()).or_default().push(origin);
-        }
-        for level in levels.into_values().rev() {
-            let origins = stream::iter(level).map(Ok);
-            origins.try_for_each_concurrent(self.parallel, |origin| self.vacate(origin)).await?;
-        }
         let root = self.trees.root().await?;
-        if root.base.is_some() {
-            self.check(&root)?;
+        let time = root.wanted.as_ref().map_or(0, |wanted| wanted.attributes.modified_ms);
+        Box::pin(self.walk(root)).await?;
+        if self.mode != Mode::Undo {
+            Box::pin(self.repair()).await?;
         }
-        self.update(&root).await?;
-        Box::pin(self.walk(&root)).await?;
         target.change(STAGING, Change::Delete).await?;
-        let Some(wanted) = &root.wanted else { return Ok(()) };
-        target.change("", Change::Edit(Edit::Time(wanted.attributes.modified_ms))).await
+        target.change("", Change::Edit(Edit::Time(time))).await
     }
 
-    async fn vacate(&self, origin: &str) -> Outcome {
-        let target = self.trees.target;
-        if let Some((inode, slot)) = self.slot_of(origin).await?
-            && slot != origin
-            && target.stat(origin).await?.is_some_and(|node| node.inode == inode)
-        {
-            target.change(origin, Change::Rename(&slot)).await?;
-        }
-        Ok(())
-    }
-
-    /// Returns the inode that was at `origin`, and its path in the staging directory.
-    async fn slot_of(&self, origin: &str) -> Outcome<Option<(u64, String)>> {
-        let node = self.trees.target.stat(&format!("{}{origin}", self.started)).await?;
-        Ok(node.map(|node| (node.inode, format!("{STAGING}/renamed-{}", node.inode))))
-    }
-
-    async fn walk(&self, root: &Row) -> Outcome {
+    async fn walk(&self, root: Row) -> Outcome {
         let mut open = Vec::new();
-        self.enter(&mut open, root);
+        self.enter(&mut open, root).await?;
         let jobs = stream::try_unfold(open, |mut open| async move {
             Box::pin(self.next_job(&mut open)).await.map(|job| job.map(|job| (job, open)))
         });
-        jobs.try_for_each_concurrent(self.parallel, |job| self.run(job)).await
+        // What still has to move must stay readable until then.
+        let last = RefCell::new(Vec::new());
+        let run_or_defer = |job: Job| async {
+            let is_left =
+                |row: &Row| row.wanted.is_none() && !self.renames.leaving(&row.origin).is_empty();
+            if job.row.as_ref().is_some_and(is_left) {
+                last.borrow_mut().push(job);
+                return Ok(());
+            }
+            self.run(job).await
+        };
+        jobs.try_for_each_concurrent(self.parallel, run_or_defer).await?;
+        let remove = |mut job: Job| async {
+            if let Some(row) = job.row.as_mut().filter(|row| row.current.is_some()) {
+                row.current = self.trees.target.stat(&row.path).await?;
+            }
+            self.run(job).await
+        };
+        stream::iter(last.take()).map(Ok).try_for_each_concurrent(self.parallel, remove).await
     }
 
-    fn enter(&self, open: &mut Open<'a, S>, row: &Row) {
+    /// Creates the directory of `row` or sets its gate, and starts to list it.
+    async fn enter(&self, open: &mut Open<'a, S>, row: Row) -> Outcome {
         let wanted = row.wanted.as_ref().expect("the walk enters only wanted directories");
-        let parent = Parent { path: row.path.clone(), modified_ms: wanted.attributes.modified_ms };
-        open.push((self.trees.below(row), Rc::new(parent)));
+        let mut needs_edits = false;
+        if row.current.as_ref().is_some_and(Node::is_dir) {
+            let current = self.checked(&row).await?.attributes;
+            needs_edits = !matches!(current.edits(&wanted.attributes)[..], [] | [Edit::Time(_)]);
+            let gate = current.gate(&wanted.attributes);
+            if gate != current.mode {
+                self.trees.target.change(&row.path, Change::Edit(Edit::Mode(gate))).await?;
+            }
+        } else {
+            self.check(&row)?;
+            Box::pin(self.renew(&row, wanted)).await?;
+        }
+        let above = open.last().map(|directory| Rc::clone(&directory.1));
+        open.push((self.trees.below(&row), Rc::new(Parent { row, needs_edits, above })));
+        Ok(())
     }
 
     /// Continues the walk, which itself changes only the directories that it may have to enter.
@@ -157,137 +161,71 @@ impl<'a, S: Site> Update<'a, S> {
                 continue;
             }
             if row.wanted.as_ref().is_some_and(Node::is_dir) {
-                self.follow_rename(&mut row).await?;
+                Box::pin(self.fetch(&mut row)).await?;
             }
             if !row.may_differ_below() {
                 return Ok(Some(Job { row: Some(row), parent: Rc::clone(parent) }));
             }
-            self.check(&row)?;
-            self.update(&row).await?;
-            self.enter(open, &row);
+            self.enter(open, row).await?;
         }
         Ok(open.pop().map(|directory| Job { row: None, parent: directory.1 }))
     }
 
     async fn run(&self, job: Job) -> Outcome {
         if let Some(mut row) = job.row {
-            if !row.wanted.as_ref().is_some_and(Node::is_dir) {
-                self.follow_rename(&mut row).await?;
+            if row.wanted.as_ref().is_some_and(|wanted| !wanted.is_dir()) {
+                Box::pin(self.fetch(&mut row)).await?;
             }
             self.check(&row)?;
-            match (&row.wanted, &row.current) {
-                (Some(wanted), Some(current)) if current.is_copy_of(wanted) => {}
-                _ => Box::pin(self.update(&row)).await?,
+            Box::pin(self.update(&row)).await?;
+        }
+        let mut finished = Rc::into_inner(job.parent);
+        while let Some(Parent { row, needs_edits, above }) = finished {
+            let wanted = row.wanted.as_ref().expect("the walk enters only wanted directories");
+            if needs_edits {
+                self.set_attributes(&row.path, &self.checked(&row).await?, wanted).await?;
+            } else {
+                let time = Edit::Time(wanted.attributes.modified_ms);
+                self.trees.target.change(&row.path, Change::Edit(time)).await?;
             }
+            finished = above.and_then(Rc::into_inner);
         }
-        let Some(parent) = Rc::into_inner(job.parent) else { return Ok(()) };
-        self.trees.target.change(&parent.path, Change::Edit(Edit::Time(parent.modified_ms))).await
-    }
-
-    /// Puts a renamed entry at the path of `row`, and gives the row that entry's earlier versions.
-    async fn follow_rename(&self, row: &mut Row) -> Outcome {
-        let target = self.trees.target;
-        if self.renames.vacated.contains(&row.origin) {
-            row.was = None;
-            row.base = None;
-        }
-        let Some(origin) = self.renames.origins.get(&row.path) else { return Ok(()) };
-        if let Some((_, slot)) = self.slot_of(origin).await?
-            && let Some(node) = target.stat(&slot).await?
-        {
-            self.remove(row).await?;
-            target.change(&slot, Change::Rename(&row.path)).await?;
-            self.counts.renamed.update(|count| count + 1);
-            row.current = Some(node);
-        }
-        self.trees.set_origin(row, origin).await
+        Ok(())
     }
 
     fn check(&self, row: &Row) -> Outcome {
-        if !self.overwrites && row.is_conflict() {
+        // An append leaves its own modification time.
+        let is_resized =
+            row.current.as_ref().zip(row.wanted.as_ref()).is_some_and(|(current, wanted)| {
+                self.resized.contains(&current.inode) && current.content == wanted.content
+            });
+        let is_new_root = row.path.is_empty() && row.base.is_none();
+        if self.mode == Mode::Careful && !is_new_root && !is_resized && row.is_conflict() {
             return Err(self.trees.conflict(&[describe_change(row)]));
         }
         Ok(())
     }
 
-    /// Changes one entry, without the descendants of a wanted directory.
-    async fn update(&self, row: &Row) -> Outcome {
-        let target = self.trees.target;
-        let Some(wanted) = &row.wanted else {
-            self.counts.removed.update(|count| count + u64::from(row.current.is_some()));
-            return self.remove(row).await;
-        };
-        let action = row.action();
-        if action == Action::Keep {
-            // The listing may be hours old.
-            let current = target.require(&row.path).await?;
-            if !row.path.is_empty() {
-                self.check(&Row { current: Some(current.clone()), ..row.clone() })?;
-            }
-            return self.set_attributes(&row.path, &current, wanted).await;
-        }
-        let slot = match &wanted.content {
-            Content::Directory => format!("{STAGING}/directory"),
-            Content::Link(_) => format!("{STAGING}/link-{}", wanted.inode),
-            Content::File { .. } => format!("{STAGING}/file-{}", wanted.inode),
-        };
-        let is_streamed = wanted.is_large() || action == Action::Resize;
-        let _permit = if is_streamed { self.streams.acquire().await.ok() } else { None };
-        if action == Action::Resize {
-            target.change(&slot, Change::Delete).await?;
-            self.take(row, &slot).await?;
-        }
-        let copy = Box::pin(self.create(&slot, &row.path, wanted, is_streamed)).await?;
-        self.set_attributes(&slot, &copy, wanted).await?;
-        if action == Action::Replace {
-            self.remove(row).await?;
-        }
-        target.change(&slot, Change::Rename(&row.path)).await
+    /// Reads and checks the entry of `row` again, because its listing may be hours old.
+    async fn checked(&self, row: &Row) -> Outcome<Node> {
+        let current = self.trees.target.require(&row.path).await?;
+        self.check(&Row { current: Some(current.clone()), ..row.clone() })?;
+        Ok(current)
     }
 
-    /// Gives `slot` the content of `wanted`, which is at `path`. Bytes that are in the slot already are kept if that
-    /// results in the right digest.
-    async fn create(
-        &self,
-        slot: &str,
-        path: &str,
-        wanted: &Node,
-        is_streamed: bool,
-    ) -> Outcome<Node> {
-        let Trees { source, target, .. } = self.trees;
-        let from = format!("{}{path}", self.trees.wanted);
-        for _ in 0..2 {
-            let mut copy = None;
-            match &wanted.content {
-                Content::Directory => target.change(slot, Change::PrivateDirectory).await?,
-                Content::Link(text) => target.change(slot, Change::Link(text)).await?,
-                Content::File { length, .. } => {
-                    if !is_streamed {
-                        copy = target.copy_small(slot, source, &from).await?;
-                    }
-                    let bytes = if copy.is_some() {
-                        *length
-                    } else {
-                        target.fill(slot, source, &from).await?
-                    };
-                    self.counts.bytes.update(|count| count + bytes);
-                }
+    /// Changes one entry, without the descendants of a wanted directory.
+    async fn update(&self, row: &Row) -> Outcome {
+        match (&row.wanted, &row.current) {
+            (None, _) => {
+                self.counts.removed.update(|count| count + u64::from(row.current.is_some()));
+                self.remove(row).await
             }
-            let copy = match copy {
-                Some(copy) => copy,
-                None => target.require(slot).await?,
-            };
-            if copy.content == wanted.content {
-                self.counts.files.update(|count| count + u64::from(!wanted.is_dir()));
-                return Ok(copy);
+            (Some(wanted), Some(current)) if current.is_copy_of(wanted) => Ok(()),
+            (Some(wanted), Some(current)) if current.content == wanted.content => {
+                self.set_attributes(&row.path, &self.checked(row).await?, wanted).await
             }
-            target.change(slot, Change::Delete).await?;
+            (Some(wanted), _) => self.renew(row, wanted).await,
         }
-        Err(CommandError::Unmet {
-            what: format!("the copy of {} has a different digest", source.describe(&from)),
-            next_step: "check the file with `doldam fsck`, and run the same command again"
-                .to_owned(),
-        })
     }
 
     async fn set_attributes(&self, path: &str, current: &Node, wanted: &Node) -> Outcome {
@@ -295,76 +233,6 @@ impl<'a, S: Site> Update<'a, S> {
             self.trees.target.change(path, Change::Edit(edit)).await?;
         }
         Ok(())
-    }
-
-    async fn remove(&self, row: &Row) -> Outcome {
-        let Some(current) = &row.current else { return Ok(()) };
-        let target = self.trees.target;
-        let slot = format!("{STAGING}/removed-{}", current.inode);
-        self.take(row, &slot).await?;
-        match target.change(&slot, Change::Delete).await {
-            // A directory with snapshots cannot be deleted, and their readers need its path.
-            Err(error) if current.is_dir() && error.exit_code() == ExitCode::BadRequest => {
-                target.change(&slot, Change::Rename(&row.path)).await?;
-                Err(CommandError::request(
-                    error.one_line().replace(&slot, &row.path),
-                    error.next_step(),
-                ))
-            }
-            deleted => deleted,
-        }
-    }
-
-    /// Moves an entry to `slot`, unless it has another client's changes. It is checked again once it is out of that
-    /// client's reach.
-    async fn take(&self, row: &Row, slot: &str) -> Outcome {
-        let target = self.trees.target;
-        if let Some(refusal) = self.protected_at(row, &row.path).await? {
-            return Err(refusal);
-        }
-        let changes = self.changes_at(row, &row.path).await?;
-        if !changes.is_empty() {
-            return Err(self.trees.conflict(&changes));
-        }
-        target.change(&row.path, Change::Rename(slot)).await?;
-        let refusal = match self.protected_at(row, slot).await? {
-            Some(refusal) => refusal,
-            None if self.changes_at(row, slot).await?.is_empty() => return Ok(()),
-            None => self.trees.conflict(&[describe_change(row)]),
-        };
-        target.change(slot, Change::Rename(&row.path)).await?;
-        Err(refusal)
-    }
-
-    /// Returns an error that names a protected path in the entry of `row`, which is now at `path`.
-    async fn protected_at(&self, row: &Row, path: &str) -> Outcome<Option<CommandError>> {
-        if !row.current.as_ref().is_some_and(Node::is_dir) {
-            return Ok(None);
-        }
-        let target = self.trees.target;
-        let found = Box::pin(self.trees.first_match(path, &row.path, self.protected)).await?;
-        Ok(found.map(|path| {
-            CommandError::request(
-                format!(
-                    "{} is not mirrored, and would be deleted with its directory",
-                    target.describe(&path)
-                ),
-                format!(
-                    "move it out of {} or delete it, and run the same command again",
-                    target.describe("")
-                ),
-            )
-        }))
-    }
-
-    /// Returns the changes that would be lost with the entry of `row`, which is now at `path`.
-    async fn changes_at(&self, row: &Row, path: &str) -> Outcome<Vec<String>> {
-        if self.overwrites {
-            return Ok(Vec::new());
-        }
-        let current = self.trees.target.stat(path).await?;
-        let row = Row { path: path.to_owned(), current, ..row.clone() };
-        Box::pin(self.trees.target_changes(row, false)).await
     }
 
     /// Checks that the target's `snapshot` has the names, digests and attributes of the source's. It relies on no step
@@ -377,12 +245,14 @@ impl<'a, S: Site> Update<'a, S> {
         let mut next = Some(trees.root().await?);
         while let Some(mut row) = next.filter(|_| differences.len() < DIFFERENCES_MAX) {
             if row.may_differ_below()
-                && let Some(origin) = self.renames.origins.get(&row.path)
+                && let Some(origin) = self.renames.moves.get(&row.path)
             {
                 trees.set_origin(&mut row, origin).await?;
             }
             match (&row.wanted, &row.current) {
                 (None, None) => {}
+                (_, None) if row.path == STAGING => {}
+                _ if self.abandoned.borrow().contains(&row.path) => {}
                 (Some(wanted), Some(current)) if current.is_copy_of(wanted) => {
                     open.extend(row.may_differ_below().then(|| trees.below(&row)));
                 }

@@ -2,22 +2,25 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::BytesMut;
 use doldam_client::{
-    Acl, AclChange, BandwidthLimit, Client, ClientError, EntryChange, FileReader, FileStatus,
-    FileWriter, FsError, FsPath, FullEntry, Permissions, Reservation, WriteReport, XattrMode,
+    Acl, AclChange, BandwidthLimit, BlockHealth, Client, ClientError, CopyOptions, EntryChange,
+    FileDigest, FileReader, FileStatus, FileWriter, FsError, FsPath, FullEntry, NodeState,
+    Permissions, Reservation, WriteReport, XattrMode,
 };
 use doldam_proto::limits::{BLOCK_BYTES_MIN, GROUP_BYTES};
+use doldam_proto::wire::EntryRelink;
 use doldam_runtime::user::system_user;
 use futures::stream::{self, LocalBoxStream};
 use futures::{StreamExt, TryStreamExt};
-use prometheus_client::metrics::counter::Counter;
 
-use super::engine::entry::{Attributes, Content, Edit, Node};
+use super::engine::entry::{Attributes, Content, Edit, Node, Size};
 use super::engine::exclusions::LOCK;
-use super::site::{Change, Outcome, Page, Site};
+use super::site::{Change, Outcome, Page, Relink, Site};
 use crate::error::CommandError;
+use crate::output::progress::Advance;
 use crate::transfer::resume::LeaseWait;
 
 /// A copy is synced after each block, but within these limits. An interrupted copy resumes from there.
@@ -41,13 +44,15 @@ impl Throttle {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct ClusterSite {
     pub(super) client: Client,
     pub(super) namenodes: String,
     pub(super) root: FsPath,
     pub(super) throttle: Option<Throttle>,
-    pub(super) lease_wait: LeaseWait,
-    pub(super) copied_bytes: Counter,
+    pub(super) lease_wait: Rc<LeaseWait>,
+    /// Is told the bytes that are stored.
+    pub(super) advance: Advance,
     /// The files that were stored with too few replicas since the last warning.
     pub(super) under_replicated: Cell<u64>,
 }
@@ -69,16 +74,22 @@ impl ClusterSite {
         CommandError::cluster(action, self.describe(path))
     }
 
+    pub(super) fn user(&self) -> String {
+        self.client.config().user.clone().unwrap_or_else(system_user)
+    }
+
+    /// Returns the site of another directory in the same cluster.
+    pub(super) fn at(&self, root: FsPath) -> Self {
+        Self { root, ..self.clone() }
+    }
+
     /// Checks that the user is a superuser, and that the cluster tracks changes of attributes.
     pub(super) async fn check_access(&self) -> Outcome {
         self.client.full_entries("/", "", 1).await.map(drop).map_err(self.failed("mirror", ""))
     }
 
     /// Returns what identifies the directory, even if it is renamed or its cluster gets other addresses.
-    pub(super) async fn identity(&self, creates: bool) -> Outcome<String> {
-        if creates && self.stat("").await?.is_none() {
-            self.client.mkdir(&self.root, true).await.map_err(self.failed("create", ""))?;
-        }
+    pub(super) async fn identity(&self) -> Outcome<String> {
         let page =
             self.client.list_page(&self.root, "", 1).await.map_err(self.failed("list", ""))?;
         Ok(format!("{} {}", self.client.cluster_id(), page.directory.0))
@@ -116,6 +127,11 @@ impl ClusterSite {
                 return Err(CommandError::request(what, "run the mirror as a superuser"));
             }
         };
+        let size = match status.below {
+            _ if content != Content::Directory => Size { files: 1, bytes: status.length },
+            Some(below) => Size { files: below.files, bytes: below.bytes },
+            None => Size::default(),
+        };
         let FileStatus { path: name, owner, group, modified_ms, .. } = status;
         let attributes =
             Attributes { owner, group, mode: status.permissions.bits(), modified_ms, acl, xattrs };
@@ -127,6 +143,7 @@ impl ClusterSite {
                 attributes,
                 marker: status.changed_below,
                 is_open: status.being_written,
+                size,
             },
         ))
     }
@@ -139,17 +156,16 @@ impl ClusterSite {
     }
 
     async fn edit(&self, path: &str, edit: Edit<'_>) -> Result<(), ClientError> {
-        let mode = |wanted: &Attributes| {
-            Permissions::new(wanted.mode).expect("the mode is that of a status")
-        };
+        let mode = |bits| Permissions::new(bits).expect("the bits are those of a status");
         let mut change = EntryChange::default();
         match edit {
             Edit::RemoveXattr(name) => return self.client.remove_xattr(path, name).await,
             Edit::SetXattr(name, value) => {
                 return self.client.set_xattr(path, name, value.clone(), XattrMode::Any).await;
             }
-            Edit::Acl(wanted) => {
-                let acl = Acl::from_parts(mode(wanted), wanted.acl.iter().cloned());
+            Edit::Mode(bits) => change.permissions = Some(mode(bits)),
+            Edit::Acl(entries, bits) => {
+                let acl = Acl::from_parts(mode(bits), entries.iter().cloned());
                 return self
                     .client
                     .change_acl(path, &AclChange::Replace(acl.entries().to_vec()))
@@ -158,7 +174,7 @@ impl ClusterSite {
             Edit::Status(wanted) => {
                 change.owner = Some(wanted.owner.clone());
                 change.group = Some(wanted.group.clone());
-                change.permissions = Some(mode(wanted));
+                change.permissions = Some(mode(wanted.mode));
                 change.modified_ms = Some(wanted.modified_ms);
             }
             Edit::Time(modified_ms) => change.modified_ms = Some(modified_ms),
@@ -170,7 +186,7 @@ impl ClusterSite {
         match self.client.create_dir(path, Permissions::PRIVATE).await {
             Err(ClientError::Refused(FsError::AlreadyExists { .. })) => {
                 let mut change = EntryChange::default();
-                change.owner = Some(self.client.config().user.clone().unwrap_or_else(system_user));
+                change.owner = Some(self.user());
                 change.permissions = Some(Permissions::PRIVATE);
                 self.client.change_entry(path, change).await.map(drop)
             }
@@ -178,19 +194,78 @@ impl ClusterSite {
         }
     }
 
-    /// Opens `path` after the bytes that it has, up to the length of `wanted`.
-    async fn writer(&self, path: &str, wanted: &FileStatus) -> Result<FileWriter, ClientError> {
+    /// Opens `path` after the bytes that it has, up to the length of `wanted`. Returns `None` if they are unusable.
+    async fn writer(
+        &self,
+        path: &str,
+        wanted: &FileStatus,
+    ) -> Result<Option<FileWriter>, ClientError> {
         let Some(mut status) = self.client.try_stat(path).await? else {
-            return self.client.create(path).block_bytes(wanted.block_bytes).open().await;
+            return self.client.create(path).block_bytes(wanted.block_bytes).open().await.map(Some);
         };
         if status.being_written {
             self.client.recover_lease(path, true).await?;
             status = self.client.stat(path).await?;
         }
-        let append = self.client.append(path).durable(true);
-        if status.length > wanted.length { append.truncate_to(wanted.length) } else { append }
-            .open()
+        self.reopen(path, status.length, status.digest, wanted.length).await
+    }
+
+    /// Opens a file of `length` bytes at its end, or at the `wanted` length. Returns `None` if it is unusable.
+    async fn reopen(
+        &self,
+        path: &str,
+        length: u64,
+        digest: Option<FileDigest>,
+        wanted: u64,
+    ) -> Result<Option<FileWriter>, ClientError> {
+        let mut append = self.client.append(path).durable(true);
+        if let Some(digest) = digest {
+            append = append.expected_digest(digest);
+        }
+        match Box::pin(if length > wanted { append.truncate_to(wanted) } else { append }.open())
             .await
+        {
+            Err(error) if is_unusable(&error) => Ok(None),
+            opened => opened.map(Some),
+        }
+    }
+
+    /// Writes the rest of `file`, which is `from` of `source`, and syncs after every `checkpoint` bytes. Returns `None`
+    /// if the bytes that the copy already has prevent that.
+    async fn transfer(
+        &self,
+        writer: Result<Option<FileWriter>, ClientError>,
+        source: &Self,
+        from: &str,
+        file: &FileReader,
+        checkpoint: u64,
+    ) -> Outcome<Option<u64>> {
+        let unwritable = || source.failed("store the copy of", from);
+        let mut writer = match writer {
+            Ok(Some(writer)) => writer,
+            Ok(None) => return Ok(None),
+            Err(error) => return Err(unwritable()(error)),
+        };
+        let start = writer.length();
+        let mut synced = start;
+        let mut pieces = source.read(file, start);
+        let written = async {
+            while let Some(bytes) = pieces.try_next().await.map_err(source.failed("read", from))? {
+                if writer.length() - synced >= checkpoint {
+                    writer.sync().await.map_err(unwritable())?;
+                    synced = writer.length();
+                }
+                writer.write_chunk(&bytes).await.map_err(unwritable())?;
+                (self.advance)(bytes.len() as u64);
+            }
+            Ok(())
+        };
+        if let Err(error) = written.await {
+            drop(writer.abandon().await); // Otherwise the next run recovers the lease.
+            return Err(error);
+        }
+        self.note_replicas(&writer.close().await.map_err(unwritable())?);
+        Ok(Some(file.status().length - start))
     }
 
     fn note_replicas(&self, report: &WriteReport) {
@@ -220,10 +295,6 @@ impl ClusterSite {
 impl Site for ClusterSite {
     fn describe(&self, path: &str) -> String {
         format!("doldam://{}{}", self.namenodes, self.absolute(path))
-    }
-
-    fn is_addressable(&self, path: &str) -> bool {
-        FsPath::parse(&self.absolute(path)).is_ok()
     }
 
     async fn stat(&self, path: &str) -> Outcome<Option<Node>> {
@@ -257,7 +328,6 @@ impl Site for ClusterSite {
                 Change::Link(text) => {
                     ("create", client.symlink_replacing(text, at).await.map(drop))
                 }
-                Change::Rename(to) => ("rename", client.rename(at, self.absolute(to), false).await),
                 Change::Delete => {
                     let deleted = client.delete(at, true).await;
                     (
@@ -301,7 +371,7 @@ impl Site for ClusterSite {
             }
             written => written.map_err(source.failed("store the copy of", from))?,
         };
-        self.copied_bytes.inc_by(report.bytes);
+        (self.advance)(report.bytes);
         self.note_replicas(&report);
         if report.status.permissions.has_acl() {
             return self.stat(path).await;
@@ -310,28 +380,94 @@ impl Site for ClusterSite {
         Ok(Some(self.node(path, full)?.1))
     }
 
-    async fn fill(&self, path: &str, source: &Self, from: &str) -> Outcome<u64> {
-        let unwritable = || source.failed("store the copy of", from);
+    async fn fill(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<u64>> {
         let file =
             source.client.open(source.absolute(from)).await.map_err(source.failed("read", from))?;
         let at = self.absolute(path);
         let open = || Box::pin(self.writer(&at, file.status()));
-        let mut writer =
-            self.lease_wait.retry_until_lease_expires(open).await.map_err(unwritable())?;
-        let start = writer.length();
+        let writer = self.lease_wait.retry_until_lease_expires(open).await;
         let checkpoint =
             file.status().block_bytes.clamp(CHECKPOINT_BYTES_MIN, CHECKPOINT_BYTES_MAX);
-        let mut synced = start;
-        let mut pieces = source.read(&file, start);
-        while let Some(bytes) = pieces.try_next().await.map_err(source.failed("read", from))? {
-            if writer.length() - synced >= checkpoint {
-                writer.sync().await.map_err(unwritable())?;
-                synced = writer.length();
+        Box::pin(self.transfer(writer, source, from, &file, checkpoint)).await
+    }
+
+    async fn resize(
+        &self,
+        path: &str,
+        current: &Node,
+        source: &Self,
+        from: &str,
+    ) -> Outcome<Option<u64>> {
+        let Content::File { length, digest } = current.content else { return Ok(None) };
+        let file =
+            source.client.open(source.absolute(from)).await.map_err(source.failed("read", from))?;
+        let writer =
+            self.reopen(&self.absolute(path), length, Some(digest), file.status().length).await;
+        Box::pin(self.transfer(writer, source, from, &file, u64::MAX)).await
+    }
+
+    async fn clone_file(&self, path: &str, from: &str) -> Outcome<bool> {
+        let clone = || {
+            Box::pin(self.client.copy_as_new(
+                self.absolute(from),
+                self.absolute(path),
+                CopyOptions::default(),
+            ))
+        };
+        match self.lease_wait.retry_until_lease_expires(clone).await {
+            Ok(report) => {
+                self.note_replicas(&report);
+                Ok(true)
             }
-            writer.write_chunk(&bytes).await.map_err(unwritable())?;
-            self.copied_bytes.inc_by(bytes.len() as u64);
+            Err(error) if is_unusable(&error) => Ok(false),
+            Err(error) => Err(self.failed("store the copy of", from)(error)),
         }
-        self.note_replicas(&writer.close().await.map_err(unwritable())?);
-        Ok(file.status().length - start)
+    }
+
+    async fn relink(&self, path: &str, relink: Relink<'_>) -> Outcome<bool> {
+        let Relink { from, aside, is_unmoved, closes } = relink;
+        let aside = if aside.is_empty() { String::new() } else { self.absolute(aside) };
+        let relink = EntryRelink { from: self.absolute(from), aside, is_unmoved, closes };
+        match Box::pin(self.client.relink(&self.absolute(path), relink)).await {
+            Err(error) if error.is_not_found() => Ok(false),
+            moved => moved.map_err(self.failed("move an entry to", path)),
+        }
+    }
+
+    async fn only_grew(&self, old: &str, new: &str) -> Outcome<bool> {
+        let truncations = async |path| {
+            let file = Box::pin(self.client.open(self.absolute(path))).await;
+            file.map(|file| file.truncations()).map_err(self.failed("read", path))
+        };
+        Ok(truncations(old).await? == truncations(new).await?)
+    }
+
+    async fn has_losses(&self) -> Outcome<bool> {
+        let report = Box::pin(self.client.report()).await.map_err(self.failed("check", ""))?;
+        // The count can lag behind a datanode that has just stopped responding.
+        Ok(report.missing > 0
+            || report.datanodes.iter().any(|it| it.node.state == NodeState::Suspect))
+    }
+
+    fn lost_files<'a>(&'a self, path: &'a str) -> LocalBoxStream<'a, Outcome<String>> {
+        let top = self.absolute(path);
+        let length = top.trim_end_matches('/').len();
+        let lost = self.client.fsck(top, true).try_filter_map(move |file| async move {
+            Ok((file.health == BlockHealth::Missing).then(|| file.path[length..].to_owned()))
+        });
+        lost.map_err(move |error| self.failed("check", path)(error)).boxed_local()
+    }
+}
+
+/// Whether `error` may be due to the present bytes of a file, so that a new copy could succeed.
+fn is_unusable(error: &ClientError) -> bool {
+    match error {
+        _ if error.is_out_of_space() => false,
+        ClientError::Earlier(cause) => is_unusable(cause),
+        ClientError::BlockUnreadable { .. } | ClientError::BlockUnwritable { .. } => true,
+        _ => matches!(
+            error.refusal(),
+            Some(FsError::NoDatanodes { .. } | FsError::BlockMismatch { .. })
+        ),
     }
 }

@@ -1,5 +1,6 @@
 //! The mirror's decisions, without I/O.
 
+pub(super) mod access;
 pub(super) mod entry;
 pub(super) mod exclusions;
 pub(super) mod renames;

@@ -8,7 +8,7 @@ use doldam_runtime::clock::{Clock, SystemClock};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 #[derive(Debug, Default)]
@@ -16,6 +16,7 @@ pub(super) struct Metrics {
     pub(super) passes: Counter,
     pub(super) failures: Counter,
     pub(super) copied_bytes: Counter,
+    pub(super) remaining_bytes: Gauge,
     as_of_ms: Arc<AtomicU64>,
 }
 
@@ -34,6 +35,11 @@ impl Metrics {
             "File data sent to the target",
             self.copied_bytes.clone(),
         );
+        registry.register(
+            "remaining_bytes",
+            "An estimate of the file data that the current pass has yet to send",
+            self.remaining_bytes.clone(),
+        );
         registry.register_collector(Box::new(Lag(Arc::clone(&self.as_of_ms))));
         registry
     }
@@ -49,8 +55,8 @@ impl Collector for Lag {
             0 => f64::INFINITY,
             time_ms => SystemClock::default().wall_ms().saturating_sub(time_ms) as f64 / 1000.0,
         });
-        let help = "Time since the source was known to equal the target's newest verified snapshot. Infinite while \
-                    no such snapshot is known.";
+        let help = "Time since the data in the target's newest verified snapshot was known to be current. Infinite \
+                    while no such snapshot is known.";
         gauge.encode(encoder.encode_descriptor("lag_seconds", help, None, gauge.metric_type())?)
     }
 }

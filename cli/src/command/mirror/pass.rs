@@ -1,24 +1,31 @@
 //! A *pass* brings the target to one snapshot of the source. It can stop after any call, and the next one continues.
 //!
 //! 1. Check that the target is unchanged since the *base*, the newest snapshot that both sides have.
-//! 2. Snapshot the source. Snapshot the target, which records that the pass has started.
-//! 3. [Update](super::apply) the target.
-//! 4. Snapshot the target, verify that snapshot, and give it the name of the source's. This commits the pass.
-//! 5. Delete the snapshots that are no longer needed.
+//! 2. Snapshot the source, and [check](checks) what mirroring it would destroy.
+//! 3. Snapshot the target, which records that the pass has started.
+//! 4. [Update](super::apply) the target.
+//! 5. Snapshot the target, verify that snapshot, and give it the name of the source's. This commits the pass.
+//! 6. Delete the snapshots that are no longer needed.
 
+mod checks;
+mod roll_back;
+
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use futures::TryStreamExt;
 use tokio::sync::Semaphore;
 
-use super::apply::{Counts, Renames, STAGING, Update};
+use super::apply::{Counts, Mode, Update, lost_copies, tidy_staging};
 use super::engine::entry::Row;
 use super::engine::exclusions::Exclusions;
 use super::engine::snapshots::{
-    History, MIRRORED, PassId, SAVED, STARTED, UNVERIFIED, passes, unfinished,
+    CHECKED, History, MIRRORED, PassId, Retention, SAVED, STARTED, UNVERIFIED, passes,
 };
+use super::plan::{Listener, Plan, Step};
+use super::renames::Renames;
 use super::site::{Change, Outcome, Site, in_snapshot};
 use super::walk::{Trees, enumerate};
-use crate::error::CommandError;
 
 pub(super) struct Mirror<'a, S> {
     pub(super) source: &'a S,
@@ -28,21 +35,26 @@ pub(super) struct Mirror<'a, S> {
     /// Those of the `excluded` paths that are not a trash on the target.
     pub(super) protected: &'a Exclusions,
     pub(super) overwrites: bool,
-    /// How many verified snapshots the target keeps.
-    pub(super) keep: usize,
+    pub(super) retention: Retention,
+    /// The share of the target that one pass may remove.
+    pub(super) removed_percent_max: u8,
     /// How many entries are changed concurrently.
     pub(super) parallel: usize,
     /// How many of them may be large files.
     pub(super) streams: usize,
     pub(super) rename_bytes_max: usize,
+    /// Shorter files are never appended to in place.
+    pub(super) in_place_bytes_min: u64,
     pub(super) warn: &'a dyn Fn(&str),
+    /// Is called before the target changes.
+    pub(super) announce: &'a dyn Fn(&Plan),
 }
 
 #[derive(Debug)]
 pub(super) struct Report {
     /// The pass of the target's newest verified snapshot.
     pub(super) id: PassId,
-    /// When the source was last known to equal that snapshot.
+    /// When the data in that snapshot was last known to be current.
     pub(super) as_of_ms: u64,
     /// Whether an earlier pass was finished, so that the source may have newer changes.
     pub(super) is_resumed: bool,
@@ -57,12 +69,20 @@ fn is_unchanged(root: &Row) -> bool {
     !root.may_differ_below() && versions.is_some_and(|(was, is)| was.attributes == is.attributes)
 }
 
-/// Deletes all but `keep` of the verified snapshots up to `newest`.
-async fn prune(site: &impl Site, ids: &BTreeSet<PassId>, newest: PassId, keep: usize) -> Outcome {
-    for old in ids.range(..newest).rev().skip(keep - 1) {
+async fn prune(
+    site: &impl Site,
+    ids: &BTreeSet<PassId>,
+    newest: PassId,
+    retention: Retention,
+) -> Outcome {
+    for old in retention.expired(ids, newest) {
         site.change("", Change::DeleteSnapshot(&old.name(MIRRORED))).await?;
     }
     Ok(())
+}
+
+fn snapshot_of(id: PassId, kind: &str) -> String {
+    in_snapshot(&id.name(kind))
 }
 
 impl<'a, S: Site> Mirror<'a, S> {
@@ -72,121 +92,221 @@ impl<'a, S: Site> Mirror<'a, S> {
         Ok(History::new(self.pair, &source, &target))
     }
 
-    fn trees(&self, base: Option<String>, wanted: String) -> Trees<'a, S> {
+    /// Returns the trees that compare `site` with one of its own snapshots.
+    fn trees_within(&self, site: &'a S, snapshot: String) -> Trees<'a, S> {
+        let old = Some(snapshot.clone());
+        let excluded = self.excluded;
+        Trees {
+            source: site,
+            target: site,
+            was: old.clone(),
+            base: old,
+            wanted: snapshot,
+            current: String::new(),
+            excluded,
+        }
+    }
+
+    fn trees(&self, history: &History, wanted: String) -> Trees<'a, S> {
         let Self { source, target, excluded, .. } = *self;
-        Trees { source, target, base, wanted, current: String::new(), excluded }
+        let [was, base] =
+            [history.base, history.target_base()].map(|id| id.map(|id| snapshot_of(id, MIRRORED)));
+        Trees { source, target, was, base, wanted, current: String::new(), excluded }
     }
 
     pub(super) async fn pass(&self, now_ms: u64) -> Outcome<Report> {
         let history = self.history().await?;
-        let base = history.base.map(|id| in_snapshot(&id.name(MIRRORED)));
-        let resumed =
-            history.unfinished.filter(|id| !self.overwrites && history.on_source.contains(id));
-        let id = resumed.unwrap_or(PassId {
-            pair: self.pair,
-            number: history.next_number(),
-            time_ms: now_ms,
-        });
-        let mut overwrites = false;
-        if resumed.is_none() {
-            let live = self.trees(base.clone(), String::new());
-            let root = live.root().await?;
-            let seems_unchanged = is_unchanged(&root);
-            let changes = live.target_changes(root, true).await?;
-            overwrites = !changes.is_empty();
-            if overwrites && !self.overwrites {
-                return Err(live.conflict(&changes));
-            }
-            if !overwrites {
-                self.delete_all(&[UNVERIFIED, STARTED]).await?;
-                // A target that was the source may have a newer snapshot, which must not remain its newest.
-                if let Some(base) = history.base
-                    && seems_unchanged
-                    && history.on_target.last() == Some(&base)
-                {
-                    // Only a snapshot makes the namenode collect the latest flushes of Hadoop clients.
-                    self.source.change("", Change::CreateSnapshot(&id.name(MIRRORED))).await?;
-                    self.source.change("", Change::DeleteSnapshot(&id.name(MIRRORED))).await?;
-                    if is_unchanged(&live.root().await?) {
-                        self.delete_abandoned(&history).await?;
-                        prune(self.target, &history.on_target, base, self.keep).await?;
-                        return Ok(Report {
-                            id: base,
-                            as_of_ms: now_ms,
-                            is_resumed: false,
-                            counts: None,
-                        });
-                    }
-                }
-            }
-            self.start(id, &history, &changes).await?;
+        if let Some(id) =
+            history.unfinished.filter(|id| !self.overwrites && history.on_source.contains(id))
+        {
+            let trees = Trees {
+                current: snapshot_of(id, STARTED),
+                ..self.trees(&history, snapshot_of(id, MIRRORED))
+            };
+            let (renames, plan) = self.plan(&trees, &|_, _, _| Ok(())).await?;
+            (self.announce)(&plan);
+            let report = self.finish(id, &history, renames, Mode::Careful).await?;
+            return Ok(Report { is_resumed: true, ..report });
         }
-        // On a full target, a lower `keep` must take effect before the pass needs the space.
-        if let Some(base) = history.base {
-            prune(self.target, &history.on_target, base, self.keep).await?;
+        let time_ms = self.time_of_source(now_ms).await?;
+        let id = PassId { pair: self.pair, number: history.next_number(), time_ms };
+        let live = self.trees(&history, String::new());
+        let changes = self.own_changes(&live, &history).await?;
+        if changes.is_empty() {
+            self.delete_all(&[UNVERIFIED, STARTED]).await?;
+            if let Some(base) = history.base
+                && self.is_current(&live, id, &history).await?
+            {
+                self.only_copies(&history, "").await?;
+                self.delete_abandoned(&history).await?;
+                self.note_check(PassId { time_ms, ..base }).await?;
+                prune(self.target, &history.on_target, base, self.retention).await?;
+                return Ok(Report { id: base, as_of_ms: time_ms, is_resumed: false, counts: None });
+            }
         }
-        let name = id.name(MIRRORED);
-        let trees = self.trees(base, in_snapshot(&name));
-        let counts =
-            Box::pin(self.update(id, trees, in_snapshot(&id.name(STARTED)), overwrites)).await?;
-        self.target.change("", Change::RenameSnapshot(&id.name(UNVERIFIED), &name)).await?;
-        self.delete_all(&[STARTED]).await?;
+        let renames = Box::pin(self.start(id, &history, &changes)).await?;
+        self.finish(
+            id,
+            &history,
+            renames,
+            if changes.is_empty() { Mode::Careful } else { Mode::Overwrite },
+        )
+        .await
+    }
+
+    /// Tells `listener` what a pass would do now. It reads the directories themselves, so it takes no snapshot.
+    pub(super) async fn dry_run(&self, listener: Listener<'_>) -> Outcome<Plan> {
         let history = self.history().await?;
-        prune(self.source, &history.on_source, id, 1).await?;
-        prune(self.target, &history.on_target, id, self.keep).await?;
-        Ok(Report { id, as_of_ms: id.time_ms, is_resumed: resumed.is_some(), counts: Some(counts) })
+        let mut trees = self.trees(&history, String::new());
+        match history.unfinished.filter(|id| self.overwrites || history.on_source.contains(id)) {
+            Some(id) => trees.current = snapshot_of(id, STARTED),
+            None => _ = self.own_changes(&trees, &history).await?,
+        }
+        let (_, plan) = self.plan(&trees, listener).await?;
+        let mut lost = lost_copies(self.target, "", self.excluded);
+        while let Some(path) = lost.try_next().await? {
+            listener(Step::Repair, &path, self.target.require(&path).await?.size.bytes)?;
+        }
+        self.check_removals(&plan).map(|()| plan)
+    }
+
+    async fn plan(&self, trees: &Trees<'a, S>, listener: Listener<'_>) -> Outcome<(Renames, Plan)> {
+        let renames = Box::pin(Renames::find(trees, self.rename_bytes_max)).await?;
+        if renames.is_incomplete {
+            (self.warn)(
+                "there are too many changes to find all renames, so some entries may be copied again",
+            );
+        }
+        let plan = Box::pin(Plan::of(trees, &renames, listener)).await?;
+        Ok((renames, plan))
+    }
+
+    /// Whether the target needs no pass.
+    async fn is_current(
+        &self,
+        live: &Trees<'a, S>,
+        id: PassId,
+        history: &History,
+    ) -> Outcome<bool> {
+        // A target that was the source may have a newer snapshot, which must not remain its newest.
+        if history.on_target.last() != history.base.as_ref() || !is_unchanged(&live.root().await?) {
+            return Ok(false);
+        }
+        // Only a snapshot makes the namenode collect the latest flushes of Hadoop clients.
+        self.source.change("", Change::CreateSnapshot(&id.name(MIRRORED))).await?;
+        self.source.change("", Change::DeleteSnapshot(&id.name(MIRRORED))).await?;
+        Ok(is_unchanged(&live.root().await?)
+            && lost_copies(self.target, "", self.excluded).try_next().await?.is_none())
     }
 
     /// Creates the first snapshots of a pass that will overwrite the target's `changes`.
-    async fn start(&self, id: PassId, history: &History, changes: &[String]) -> Outcome {
+    async fn start(&self, id: PassId, history: &History, changes: &[String]) -> Outcome<Renames> {
         let name = id.name(MIRRORED);
         self.source.change("", Change::CreateSnapshot(&name)).await?;
-        if self.source.stat(&format!("{}{STAGING}", in_snapshot(&name))).await?.is_some() {
-            self.source.change("", Change::DeleteSnapshot(&name)).await?;
-            return Err(CommandError::request(
-                format!(
-                    "{} is incomplete, because a mirror to it has not finished",
-                    self.source.describe("")
-                ),
-                format!(
-                    "let that mirror finish its pass, or undo the pass with `doldam mirror --roll-back`; if there is \
-                     no such mirror, delete {}",
-                    self.source.describe(STAGING)
-                ),
-            ));
-        }
+        let mut trees = self.trees(history, in_snapshot(&name));
+        let earlier = history.unfinished.filter(|_| !changes.is_empty());
+        trees.current = earlier.map(|id| snapshot_of(id, STARTED)).unwrap_or_default();
+        let checked = async {
+            self.check_complete(&trees.wanted).await?;
+            let (renames, plan) = self.plan(&trees, &|_, _, _| Ok(())).await?;
+            self.check_removals(&plan)?;
+            (self.announce)(&plan);
+            Ok((renames, self.only_copies(history, &trees.wanted).await?))
+        };
+        let (renames, only_copies) = match checked.await {
+            Ok(found) => found,
+            Err(error) => {
+                self.source.change("", Change::DeleteSnapshot(&name)).await?;
+                return Err(error);
+            }
+        };
         self.delete_abandoned(history).await?;
-        let started = id.name(STARTED);
         if !changes.is_empty() {
             self.save(id, &format!("overwriting {}", enumerate(changes))).await?;
-            if let Some(earlier) = history.unfinished {
-                return self
-                    .target
-                    .change("", Change::RenameSnapshot(&earlier.name(STARTED), &started))
-                    .await;
-            }
+        } else if !only_copies.is_empty() {
+            self.save(
+                id,
+                &format!("the source has lost and then changed {}", enumerate(&only_copies)),
+            )
+            .await?;
         }
-        self.target.change("", Change::CreateSnapshot(&started)).await
+        let started = id.name(STARTED);
+        match earlier {
+            Some(earlier) => {
+                self.target
+                    .change("", Change::RenameSnapshot(&earlier.name(STARTED), &started))
+                    .await?
+            }
+            None => self.target.change("", Change::CreateSnapshot(&started)).await?,
+        }
+        Ok(renames)
     }
 
-    /// Deletes the source's snapshots of passes that will never be finished.
-    async fn delete_abandoned(&self, history: &History) -> Outcome {
-        for abandoned in history.on_source.iter().filter(|id| Some(**id) > history.base) {
-            self.source.change("", Change::DeleteSnapshot(&abandoned.name(MIRRORED))).await?;
+    async fn finish(
+        &self,
+        id: PassId,
+        history: &History,
+        renames: Renames,
+        mode: Mode,
+    ) -> Outcome<Report> {
+        // On a full target, a shorter retention must take effect before the pass needs the space.
+        if let Some(base) = history.target_base() {
+            prune(self.target, &history.on_target, base, self.retention).await?;
+        }
+        let name = id.name(MIRRORED);
+        let trees = self.trees(history, in_snapshot(&name));
+        let counts = Box::pin(self.update(id, trees, renames, mode)).await?;
+        self.target.change("", Change::RenameSnapshot(&id.name(UNVERIFIED), &name)).await?;
+        self.note_check(id).await?;
+        self.delete_all(&[STARTED]).await?;
+        let history = self.history().await?;
+        prune(self.source, &history.on_source, id, Retention::SOURCE).await?;
+        prune(self.target, &history.on_target, id, self.retention).await?;
+        Ok(Report { id, as_of_ms: id.time_ms, is_resumed: false, counts: Some(counts) })
+    }
+
+    /// Records on the target that the data of a pass was current at the time of `check`.
+    async fn note_check(&self, check: PassId) -> Outcome {
+        let mut earlier = passes(CHECKED, &self.target.snapshots().await?);
+        let name = check.name(CHECKED);
+        if !earlier.remove(&check) {
+            // The snapshot of an earlier pass would keep its data.
+            let reusable = earlier
+                .extract_if(.., |id| (id.pair, id.number) == (check.pair, check.number))
+                .next();
+            match reusable {
+                Some(id) => {
+                    self.target.change("", Change::RenameSnapshot(&id.name(CHECKED), &name)).await?
+                }
+                None => self.target.change("", Change::CreateSnapshot(&name)).await?,
+            }
+        }
+        for id in earlier {
+            self.target.change("", Change::DeleteSnapshot(&id.name(CHECKED))).await?;
         }
         Ok(())
     }
 
-    /// Saves the target's present state, and returns the snapshot's path.
-    async fn save(&self, id: PassId, reason: &str) -> Outcome<String> {
-        let name = id.name(SAVED);
-        self.target.change("", Change::CreateSnapshot(&name)).await?;
-        let path = in_snapshot(&name);
+    /// Deletes the source's snapshots of passes that will never be finished, and its mark as a former target.
+    async fn delete_abandoned(&self, history: &History) -> Outcome {
+        let abandoned = history.on_source.iter().filter(|id| Some(**id) > history.base);
+        let checks = passes(CHECKED, &self.source.snapshots().await?)
+            .into_iter()
+            .filter(|id| id.pair == self.pair);
+        for name in abandoned.map(|id| id.name(MIRRORED)).chain(checks.map(|id| id.name(CHECKED))) {
+            self.source.change("", Change::DeleteSnapshot(&name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Saves the target's present state.
+    async fn save(&self, id: PassId, reason: &str) -> Outcome {
+        self.target.change("", Change::CreateSnapshot(&id.name(SAVED))).await?;
         (self.warn)(&format!(
             "{reason}; the present state stays in {} until you delete that snapshot",
-            self.target.describe(&path)
+            self.target.describe(&snapshot_of(id, SAVED))
         ));
-        Ok(path)
+        Ok(())
     }
 
     /// Updates the target, and leaves the verified result in the snapshot [`UNVERIFIED`].
@@ -194,24 +314,22 @@ impl<'a, S: Site> Mirror<'a, S> {
         &self,
         id: PassId,
         trees: Trees<'a, S>,
-        started: String,
-        overwrites: bool,
+        renames: Renames,
+        mode: Mode,
     ) -> Outcome<Counts> {
         self.delete_all(&[UNVERIFIED]).await?;
-        let renames = Renames::find(&trees, self.rename_bytes_max).await?;
-        if renames.is_incomplete {
-            (self.warn)(
-                "there are too many changes to find all renames, so some entries may be copied again",
-            );
-        }
         let mut update = Update {
             trees,
             renames,
-            started,
-            overwrites,
+            started: snapshot_of(id, STARTED),
+            mode,
             protected: self.protected,
             parallel: self.parallel,
             streams: Semaphore::new(self.streams),
+            in_place_bytes_min: self.in_place_bytes_min,
+            resized: tidy_staging(self.target, true).await?,
+            has_losses: self.target.has_losses().await?,
+            abandoned: RefCell::default(),
             counts: Counts::default(),
         };
         Box::pin(update.apply()).await?;
@@ -229,60 +347,5 @@ impl<'a, S: Site> Mirror<'a, S> {
             }
         }
         Ok(())
-    }
-
-    /// Closes the files that a killed mirror was appending to, which would otherwise return to their paths still open.
-    async fn close_staged_files(&self) -> Outcome {
-        let exists = self.target.stat(STAGING).await?.is_some();
-        let mut rows =
-            self.trees(None, String::new()).list(STAGING, "", [false, false, false, exists]);
-        while let Some(row) = rows.next().await? {
-            if row.current.is_some_and(|node| node.is_open) {
-                self.target.change(&row.path, Change::RecoverLease).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Undoes an unfinished pass, by mirroring the target's snapshot from before it. The source must be the target.
-    pub(super) async fn roll_back(&self, now_ms: u64) -> Outcome<Report> {
-        let names = self.target.snapshots().await?;
-        let unfinished = unfinished(&names);
-        let verified = passes(MIRRORED, &names);
-        let pair =
-            unfinished.or(verified.iter().copied().max_by_key(|id| id.time_ms)).map(|id| id.pair);
-        let Some(newest) = verified.into_iter().rfind(|id| Some(id.pair) == pair) else {
-            return Err(CommandError::request(
-                format!("no mirror to {} has finished a pass", self.target.describe("")),
-                "check the path; if it is right, the directory has at most a part of its source",
-            ));
-        };
-        let mut counts = None;
-        if let Some(id) = unfinished {
-            self.close_staged_files().await?;
-            let reason = "undoing an unfinished pass, and all other changes since it began";
-            let saved = self.save(PassId { time_ms: now_ms, ..id }, reason).await?;
-            let trees = self.trees(Some(saved.clone()), in_snapshot(&id.name(STARTED)));
-            counts = Some(Box::pin(self.update(id, trees, saved, true)).await?);
-        } else if self.target.stat(STAGING).await?.is_some() {
-            return Err(CommandError::request(
-                format!(
-                    "the snapshot of the unfinished pass on {} was deleted",
-                    self.target.describe("")
-                ),
-                format!("copy the snapshot {} with `doldam cp --preserve`", newest.name(MIRRORED)),
-            ));
-        }
-        self.delete_all(&[UNVERIFIED, STARTED]).await?;
-        let trees = self.trees(Some(in_snapshot(&newest.name(MIRRORED))), String::new());
-        let changes = trees.target_changes(trees.root().await?, true).await?;
-        if !changes.is_empty() {
-            (self.warn)(&format!(
-                "{} differs from its newest verified snapshot: {}",
-                self.target.describe(""),
-                enumerate(&changes)
-            ));
-        }
-        Ok(Report { id: newest, as_of_ms: newest.time_ms, is_resumed: false, counts })
     }
 }

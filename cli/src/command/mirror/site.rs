@@ -1,5 +1,8 @@
 //! The calls that a pass makes on either directory.
 
+use futures::TryStreamExt;
+use futures::stream::LocalBoxStream;
+
 use super::engine::entry::{Edit, Node};
 use crate::error::CommandError;
 
@@ -15,8 +18,6 @@ pub(super) enum Change<'a> {
     PrivateDirectory,
     /// Creates or replaces a link.
     Link(&'a str),
-    /// Fails if the new path exists.
-    Rename(&'a str),
     /// Deletes recursively, if the path exists.
     Delete,
     /// Closes a file whose writer is gone.
@@ -27,13 +28,23 @@ pub(super) enum Change<'a> {
     DeleteSnapshot(&'a str),
 }
 
+/// An atomic move of an inode, which a snapshot can even bring back after its deletion.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Relink<'a> {
+    /// The inode's path, now or in a snapshot.
+    pub(super) from: &'a str,
+    /// Where the entry at the new path goes. If this is empty, that path must be free.
+    pub(super) aside: &'a str,
+    /// Whether the inode must still have the parent and the name that it has at `from`.
+    pub(super) is_unmoved: bool,
+    /// Whether its permission bits are cleared.
+    pub(super) closes: bool,
+}
+
 /// A mirrored directory. Paths are appended to its own, so they are empty or start with a slash.
 pub(super) trait Site {
     /// Names `path` for a message.
     fn describe(&self, path: &str) -> String;
-
-    /// Whether `path` is within the limits on length and depth.
-    fn is_addressable(&self, path: &str) -> bool;
 
     async fn stat(&self, path: &str) -> Outcome<Option<Node>>;
 
@@ -47,8 +58,36 @@ pub(super) trait Site {
     async fn copy_small(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<Node>>;
 
     /// Creates, extends or truncates the file `path` to the length of the file `from` of `source`. Copies only the
-    /// bytes beyond its present length, and returns their number.
-    async fn fill(&self, path: &str, source: &Self, from: &str) -> Outcome<u64>;
+    /// bytes beyond its present length, and returns their number. Returns `None` if the present bytes are unusable.
+    async fn fill(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<u64>>;
+
+    /// Like [`fill`](Self::fill), but readers see no change until the end. The file must have the content of `current`.
+    async fn resize(
+        &self,
+        path: &str,
+        current: &Node,
+        source: &Self,
+        from: &str,
+    ) -> Outcome<Option<u64>>;
+
+    /// Creates `path` as a copy of this site's file `from`. Returns false if that file is unusable.
+    async fn clone_file(&self, path: &str, from: &str) -> Outcome<bool>;
+
+    /// Returns whether the inode was available.
+    async fn relink(&self, path: &str, relink: Relink<'_>) -> Outcome<bool>;
+
+    /// Whether nothing was cut off a file between two of its versions.
+    async fn only_grew(&self, old: &str, new: &str) -> Outcome<bool>;
+
+    /// Whether any block of the cluster has no live replica. This costs one call.
+    async fn has_losses(&self) -> Outcome<bool>;
+
+    /// Walks `path`, and returns the rest of the path of each file that has a block without a live replica.
+    fn lost_files<'a>(&'a self, path: &'a str) -> LocalBoxStream<'a, Outcome<String>>;
+
+    async fn is_lost(&self, file: &str) -> Outcome<bool> {
+        Ok(self.lost_files(file).try_next().await?.is_some())
+    }
 
     async fn require(&self, path: &str) -> Outcome<Node> {
         self.stat(path).await?.ok_or_else(|| CommandError::Unmet {
@@ -60,4 +99,9 @@ pub(super) trait Site {
 
 pub(super) fn in_snapshot(name: &str) -> String {
     format!("/.snapshot/{name}")
+}
+
+/// Returns the paths of the directories that lead to `path`, without the mirrored one.
+pub(super) fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
+    path.match_indices('/').filter(|(end, _)| *end > 0).map(|(end, _)| &path[..end])
 }

@@ -1,6 +1,8 @@
 //! Runs passes over random histories. The oracle compares whole trees, byte for byte.
 
+mod disasters;
 mod model;
+mod readers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,8 +16,10 @@ use rand::{RngExt, SeedableRng};
 
 use self::model::{Data, Hook, Model, Tree, Value};
 use super::engine::exclusions::Exclusions;
+use super::engine::snapshots::Retention;
 use super::pass::{Mirror, Report};
 use super::site::Outcome;
+use crate::tree::glob;
 
 #[derive(Clone)]
 struct Sites {
@@ -26,6 +30,20 @@ struct Sites {
     /// Whether `/*/b` is excluded.
     has_trash: bool,
     protected: Exclusions,
+    pair: u32,
+    removed_percent_max: u8,
+}
+
+/// Returns the exclusion of `/*/b`.
+fn trash() -> Exclusions {
+    let mut excluded = Exclusions::default();
+    excluded.paths.push(glob::parse("*/b").unwrap());
+    excluded
+}
+
+fn complete<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    std::iter::repeat_with(|| future.as_mut().now_or_never()).flatten().next().unwrap()
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -44,6 +62,8 @@ impl Sites {
             rename_bytes_max: 1 << 20,
             has_trash: false,
             protected: Exclusions::default(),
+            pair: 7,
+            removed_percent_max: 100,
         }
     }
 
@@ -62,30 +82,37 @@ impl Sites {
         values
     }
 
-    fn run(&self, run: Run) -> Outcome<Report> {
-        self.clock.update(|time| time + 1);
-        let mirror = Mirror {
+    fn with_mirror<T>(&self, run: Run, work: impl AsyncFnOnce(&Mirror<'_, Model>) -> T) -> T {
+        self.target.ignores_quota.set(run == Run::RollBack);
+        complete(work(&Mirror {
             source: if run == Run::RollBack { &self.target } else { &self.source },
             target: &self.target,
-            pair: 7,
-            excluded: &Exclusions(if self.has_trash { vec![&["*", "b"]] } else { Vec::new() }),
+            pair: self.pair,
+            excluded: &if self.has_trash { trash() } else { Exclusions::default() },
             protected: &self.protected,
             overwrites: run == Run::Overwrite,
-            keep: 2,
+            retention: Retention { count: 2, days: 0 },
+            removed_percent_max: self.removed_percent_max,
             parallel: 3,
             streams: 2,
             rename_bytes_max: self.rename_bytes_max,
+            in_place_bytes_min: 2,
             warn: &|_| {},
-        };
+            announce: &|_| {},
+        }))
+    }
+
+    fn run(&self, run: Run) -> Outcome<Report> {
+        self.clock.update(|time| time + 1);
         let now = self.clock.get();
-        let mut future = pin!(async {
+        let result = self.with_mirror(run, async |mirror| {
             if run == Run::RollBack { mirror.roll_back(now).await } else { mirror.pass(now).await }
         });
-        let result =
-            std::iter::repeat_with(|| future.as_mut().now_or_never()).flatten().next().unwrap();
         // However a run ends, a snapshot with a final name is an exact copy.
         for (name, copy) in &*self.target.snapshots.borrow() {
-            if let Some(original) = self.source.snapshots.borrow().get(name) {
+            if let Some(original) =
+                self.source.snapshots.borrow().get(name).filter(|_| name.starts_with("mirror-"))
+            {
                 assert_eq!(self.mirrored(copy), self.mirrored(original), "{name}");
             }
         }
@@ -210,7 +237,7 @@ fn random_histories_are_mirrored_in_both_directions_and_only_new_bytes_are_copie
             assert!(sites.target.written.take() <= new_bytes(&before, &sites.source.live.borrow()));
             assert!(
                 sites.source.snapshots.borrow().len() <= 2
-                    && sites.target.snapshots.borrow().len() <= 2
+                    && sites.target.snapshots.borrow().len() <= 3
             );
             assert!(sites.run(Run::Pass).unwrap().counts.is_none());
             if random.random_bool(0.3) {
@@ -277,9 +304,12 @@ fn data_written_to_the_target_at_any_step_is_reported_and_never_lost() {
             sites.target.hook = Some(Rc::new(move |model| {
                 if counter.replace(counter.get() + 1) == steps {
                     let mut tree = model.live.borrow_mut();
-                    let path = pick(&tree, &mut choice.borrow_mut(), |it| {
+                    let mut path = pick(&tree, &mut choice.borrow_mut(), |it| {
                         !matches!(it.data, Data::Link(_))
                     });
+                    if tree.open.contains(&tree.entries[&path].0) {
+                        path.clear(); // The mirror has the file's lease.
+                    }
                     if tree.create(&format!("{path}/own"), Data::File(vec![99])).is_none() {
                         tree.get(&path).unwrap().data = Data::File(vec![99]);
                     }
@@ -429,7 +459,7 @@ fn an_interrupted_pass_without_changes_leaves_no_snapshot() {
 
 /// Returns sites on which `/a/b` is protected, and whose next pass deletes `/a`.
 fn before_a_protected_deletion() -> Sites {
-    let protected = Exclusions(vec![&["*", "b"]]);
+    let protected = trash();
     let mut sites = Sites { has_trash: true, protected, ..Sites::new() };
     sites.source.live.get_mut().create("/a", Data::Directory).unwrap();
     sites.catch_up(Run::Pass);
@@ -469,4 +499,91 @@ fn data_written_to_an_excluded_path_at_any_step_is_kept() {
         assert!(sites.target.live.get_mut().get("/a/b").is_some(), "at step {steps}");
         assert!(result.unwrap_err().to_string().contains("/a/b is not mirrored"));
     }
+}
+
+#[test]
+fn a_dry_run_changes_nothing_and_counts_the_files_that_disappear() {
+    for mut random in seeds(100) {
+        let sites = Sites::random(&mut random);
+        let state = |model: &Model| (model.live.borrow().values(), model.snapshots.borrow().len());
+        let before = [&sites.source, &sites.target].map(state);
+        let plan = sites
+            .with_mirror(Run::Pass, async |mirror| mirror.dry_run(&|_, _, _| Ok(())).await)
+            .unwrap();
+        assert_eq!([&sites.source, &sites.target].map(state), before);
+        let (source, snapshots) = (sites.source.live.borrow(), sites.source.snapshots.borrow());
+        let is_gone = |(path, old): &(&String, &(u64, Value))| {
+            old.1.data != Data::Directory
+                && !source.entries.iter().any(|(new_path, new)| {
+                    new.0 == old.0 || (new_path == *path && new.1.data != Data::Directory)
+                })
+        };
+        let gone = snapshots.values().next().unwrap().entries.iter().filter(is_gone).count();
+        let is_renamed = |new: (&String, &(u64, Value))| {
+            snapshots
+                .values()
+                .any(|old| old.entries.iter().any(|old| old.1.0 == new.1.0 && old.0 != new.0))
+        };
+        if !source.entries.iter().any(is_renamed) {
+            assert_eq!(plan.removed.files, gone as u64);
+        }
+    }
+}
+
+#[test]
+fn a_pass_that_removes_most_files_is_refused_but_a_rename_is_not() {
+    let mut sites = Sites { removed_percent_max: 50, ..with_directories(0) };
+    for index in 0..30 {
+        sites
+            .source
+            .live
+            .get_mut()
+            .create(&format!("/old/{index}"), Data::File(vec![index]))
+            .unwrap();
+    }
+    sites.catch_up(Run::Pass);
+    let tree = sites.source.live.get_mut();
+    tree.create("/new", Data::Directory).unwrap();
+    for index in 0..30 {
+        tree.rename(&format!("/old/{index}"), &format!("/new/{index}")).unwrap();
+    }
+    tree.delete("/old").unwrap();
+    sites.catch_up(Run::Pass);
+
+    let mirrored = sites.target.live.get_mut().values();
+    let tree = sites.source.live.get_mut();
+    tree.delete("/new").unwrap();
+    for index in 0..30 {
+        tree.create(&format!("/{index}.encrypted"), Data::File(vec![0])).unwrap();
+    }
+    for run in [Run::Pass, Run::Overwrite] {
+        assert!(
+            sites.run(run).unwrap_err().to_string().contains("would remove 30 of the 30 files")
+        );
+        assert_eq!(sites.target.live.get_mut().values(), mirrored);
+        assert_eq!(sites.source.snapshots.get_mut().len(), 1);
+    }
+    sites.removed_percent_max = 100;
+    sites.catch_up(Run::Pass);
+}
+
+#[test]
+fn the_last_site_of_a_chain_reports_the_time_of_the_first_sites_data() {
+    let mut first = with_directories(0);
+    let mut second = Sites { pair: 8, ..Sites::new() };
+    let mut forward = |first: &mut Sites, run| {
+        second.clock.set(first.clock.get() + 100);
+        std::mem::swap(&mut first.target, &mut second.source);
+        let as_of_ms = second.run(run).unwrap().as_of_ms;
+        std::mem::swap(&mut first.target, &mut second.source);
+        as_of_ms
+    };
+    assert_eq!(forward(&mut first, Run::Pass), 1);
+    first.clock.set(50);
+    assert!(first.run(Run::Pass).unwrap().counts.is_none());
+    assert_eq!(first.run(Run::RollBack).unwrap().as_of_ms, 51);
+    assert_eq!([Run::Pass, Run::RollBack].map(|run| forward(&mut first, run)), [51, 51]);
+    // Applications switch to the second site.
+    first.target.live.get_mut().create("/own", Data::File(vec![1])).unwrap();
+    assert_eq!(forward(&mut first, Run::Pass), 153);
 }

@@ -16,7 +16,9 @@ pub(super) const DIFFERENCES_MAX: usize = 10;
 pub(super) struct Trees<'a, S> {
     pub(super) source: &'a S,
     pub(super) target: &'a S,
-    /// The snapshot of the previous pass, which has the same path on both sites.
+    /// The source's snapshot of the previous pass.
+    pub(super) was: Option<String>,
+    /// The target's.
     pub(super) base: Option<String>,
     pub(super) wanted: String,
     pub(super) current: String,
@@ -66,7 +68,7 @@ impl<S: Site> Rows<'_, S> {
             let path = format!("{}/{name}", self.path);
             let origin = format!("{}/{name}", self.origin);
             if !self.excluded.contains(&path) && !self.excluded.contains(&origin) {
-                return Ok(Some(Row { path, origin, was, base, wanted, current }));
+                return Ok(Some(Row { path, origin, was, base, wanted, current, is_moved: false }));
             }
         }
     }
@@ -75,7 +77,18 @@ impl<S: Site> Rows<'_, S> {
 impl<'a, S: Site> Trees<'a, S> {
     /// Lists the `versions` of a directory, in the order of the fields of a row.
     pub(super) fn list(&self, path: &str, origin: &str, versions: [bool; 4]) -> Rows<'a, S> {
-        let old = self.base.as_ref().map(|base| format!("{base}{origin}"));
+        self.list_with(path, origin, path, versions)
+    }
+
+    /// Like [`list`](Self::list), for a directory that the target has at `current`.
+    fn list_with(
+        &self,
+        path: &str,
+        origin: &str,
+        current: &str,
+        versions: [bool; 4],
+    ) -> Rows<'a, S> {
+        let old = |snapshot: &Option<String>| snapshot.as_ref().map(|top| format!("{top}{origin}"));
         let cursor = |index: usize, site, path: Option<String>| Cursor {
             site,
             path: path.filter(|_| versions[index]),
@@ -83,20 +96,26 @@ impl<'a, S: Site> Trees<'a, S> {
             entries: VecDeque::new(),
         };
         let cursors = [
-            cursor(0, self.source, old.clone()),
-            cursor(1, self.target, old),
+            cursor(0, self.source, old(&self.was)),
+            cursor(1, self.target, old(&self.base)),
             cursor(2, self.source, Some(format!("{}{path}", self.wanted))),
-            cursor(3, self.target, Some(format!("{}{path}", self.current))),
+            cursor(3, self.target, Some(format!("{}{current}", self.current))),
         ];
         Rows { path: path.to_owned(), origin: origin.to_owned(), excluded: self.excluded, cursors }
     }
 
     /// Lists the versions of `row` that are directories.
     pub(super) fn below(&self, row: &Row) -> Rows<'a, S> {
+        self.below_at(row, &row.path)
+    }
+
+    /// Like [`below`](Self::below), for a directory that the target has at `current`.
+    pub(super) fn below_at(&self, row: &Row, current: &str) -> Rows<'a, S> {
         let versions = [&row.was, &row.base, &row.wanted, &row.current];
-        self.list(
+        self.list_with(
             &row.path,
             &row.origin,
+            current,
             versions.map(|node| node.as_ref().is_some_and(Node::is_dir)),
         )
     }
@@ -114,11 +133,12 @@ impl<'a, S: Site> Trees<'a, S> {
     /// Gives `row` the versions that were at `origin` in the previous pass.
     pub(super) async fn set_origin(&self, row: &mut Row, origin: &str) -> Outcome {
         origin.clone_into(&mut row.origin);
-        if let Some(base) = &self.base {
-            let old = format!("{base}{origin}");
-            (row.was, row.base) =
-                futures::try_join!(self.source.stat(&old), self.target.stat(&old))?;
-        }
+        let stat = async |site: &S, snapshot: &Option<String>| match snapshot {
+            Some(top) => site.stat(&format!("{top}{origin}")).await,
+            None => Ok(None),
+        };
+        (row.was, row.base) =
+            futures::try_join!(stat(self.source, &self.was), stat(self.target, &self.base))?;
         Ok(())
     }
 
@@ -160,12 +180,13 @@ impl<'a, S: Site> Trees<'a, S> {
             excluded: &none,
             ..self.list(path, origin, [false, false, false, true])
         };
-        let mut open = Vec::from_iter(patterns.affects(origin).then(|| list(path, origin)));
+        let mut open = Vec::from_iter(patterns.reaches_below(origin).then(|| list(path, origin)));
         while let Some(row) = next_row(&mut open).await? {
             if patterns.contains(&row.origin) {
                 return Ok(Some(row.origin));
             }
-            if patterns.affects(&row.origin) && row.current.as_ref().is_some_and(Node::is_dir) {
+            if patterns.reaches_below(&row.origin) && row.current.as_ref().is_some_and(Node::is_dir)
+            {
                 open.push(list(&row.path, &row.origin));
             }
         }

@@ -31,9 +31,18 @@ pub(super) enum Verdict {
 
 /// A filter pattern. It matches a name at any depth or, if it contains a slash, a path relative to the root.
 #[derive(Debug)]
-struct Pattern {
-    steps: Vec<Step>,
-    is_path: bool,
+pub(in crate::command) struct Pattern {
+    pub(in crate::command) steps: Vec<Step>,
+    pub(in crate::command) is_path: bool,
+}
+
+/// Parses the patterns of an option.
+pub(in crate::command) fn patterns(texts: &[String]) -> Result<Vec<Pattern>, CommandError> {
+    let texts = texts.iter().map(|text| readings(text)).collect::<Result<Vec<_>, _>>();
+    let texts = texts.map_err(|why| {
+        CommandError::request(why, "give one pattern per option, or use --exclude-from")
+    })?;
+    texts.into_iter().flatten().map(Pattern::parse).collect()
 }
 
 impl Filter {
@@ -88,14 +97,7 @@ impl Filter {
     /// # Errors
     /// Fails if a pattern is malformed.
     pub(super) fn parse(exclude: &[String], include: &[String]) -> Result<Self, CommandError> {
-        let all = |texts: &[String]| {
-            let texts = texts.iter().map(|text| readings(text)).collect::<Result<Vec<_>, _>>();
-            let texts = texts.map_err(|why| {
-                CommandError::request(why, "give one pattern per option, or use --exclude-from")
-            })?;
-            texts.into_iter().flatten().map(Pattern::parse).collect::<Result<Vec<_>, _>>()
-        };
-        Ok(Self { exclude: all(exclude)?, include: all(include)?, ..Self::default() })
+        Ok(Self { exclude: patterns(exclude)?, include: patterns(include)?, ..Self::default() })
     }
 
     /// Whether the filter excludes nothing.
@@ -150,7 +152,7 @@ pub(super) fn readings(pattern: &str) -> Result<Vec<&str>, String> {
 
 /// Rejects a pattern that starts with the source or target directory, such as `/home/ann/src/private` for
 /// `/home/ann/src`. Patterns are relative to that directory, so it would not match the intended path.
-pub(super) fn refuse_rooted<'a>(
+pub(in crate::command) fn refuse_rooted<'a>(
     patterns: impl Iterator<Item = &'a String>,
     roots: &[PathBuf],
 ) -> Result<(), CommandError> {

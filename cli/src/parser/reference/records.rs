@@ -30,6 +30,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("get", LINES, "FetchedRecord"),
     ("sync", LINES, "ChangeRecord"),
     ("mirror", LINES, "PassRecord"),
+    ("mirror --dry-run", LINES, "PlannedStepRecord"),
     ("ls, stat, find, touch", LINES, "StatRecord"),
     ("getmerge", ONE, "MergedRecord"),
     ("mkdir", LINES, "MadeRecord"),

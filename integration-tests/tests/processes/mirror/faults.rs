@@ -177,7 +177,12 @@ fn a_full_target_keeps_its_snapshot_and_recovers_with_a_lower_keep() {
         expect(&mut a.mirror_to(&b, &[]), 3, "lower --keep");
         assert_eq!(b.tree(b.snapshots("mirror").await.last().unwrap()).await, mirrored);
         let succeeds = || async {
-            a.mirror_to(&b, &["--keep=1"]).output().unwrap().status.success().then_some(())
+            a.mirror_to(&b, &["--keep=1", "--keep-days=0"])
+                .output()
+                .unwrap()
+                .status
+                .success()
+                .then_some(())
         };
         b.cluster.until("the old snapshot's space is free", succeeds).await;
         assert_eq!(b.tree("/d").await, a.tree("/d").await);

@@ -7,6 +7,8 @@ use doldam_proto::acl::AclEntry;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::limits::BLOCK_BYTES_MIN;
 
+use super::access::is_account;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
     Directory,
@@ -32,8 +34,9 @@ pub(crate) struct Attributes {
 pub(crate) enum Edit<'a> {
     RemoveXattr(&'a str),
     SetXattr(&'a str, &'a Bytes),
+    Mode(u32),
     /// Sets the ACL, and the mode except for its sticky bit.
-    Acl(&'a Attributes),
+    Acl(&'a [AclEntry], u32),
     /// Sets the owner, group, mode and modification time.
     Status(&'a Attributes),
     Time(u64),
@@ -41,18 +44,24 @@ pub(crate) enum Edit<'a> {
 
 impl Attributes {
     /// Returns the calls that turn these attributes into `wanted`. Removals come first, because of the limit on xattrs.
+    /// Between two calls, the entry has the [gate](Self::gate) as its mode.
     pub(crate) fn edits<'a>(&'a self, wanted: &'a Self) -> Vec<Edit<'a>> {
         let removed = self.xattrs.keys().filter(|name| !wanted.xattrs.contains_key(*name));
         let mut edits: Vec<_> = removed.map(|name| Edit::RemoveXattr(name)).collect();
         let set =
             wanted.xattrs.iter().filter(|(name, value)| self.xattrs.get(*name) != Some(*value));
         edits.extend(set.map(|(name, value)| Edit::SetXattr(name, value)));
+        let gate = self.gate(wanted);
         if self.acl != wanted.acl {
-            edits.push(Edit::Acl(wanted));
+            edits.push(Edit::Acl(&wanted.acl, gate));
+        }
+        let mode = if edits.is_empty() { self.mode } else { gate };
+        if mode != self.mode {
+            edits.insert(0, Edit::Mode(mode));
         }
         let is_owned =
             is_account(&self.owner, &wanted.owner) && is_account(&self.group, &wanted.group);
-        if !is_owned || self.mode != wanted.mode {
+        if !is_owned || mode != wanted.mode {
             edits.push(Edit::Status(wanted));
         } else if self.modified_ms != wanted.modified_ms {
             edits.push(Edit::Time(wanted.modified_ms));
@@ -61,8 +70,18 @@ impl Attributes {
     }
 }
 
-fn is_account(current: &str, wanted: &str) -> bool {
-    wanted.is_empty() || current == wanted
+/// The files and links in a tree, and their lengths.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) files: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Size {
+    pub(crate) fn add(&mut self, more: Self) {
+        self.files += more.files;
+        self.bytes += more.bytes;
+    }
 }
 
 /// One version of a file, directory or link.
@@ -74,6 +93,7 @@ pub(crate) struct Node {
     /// Equal in two versions of a directory if nothing in it has changed.
     pub(crate) marker: Option<u64>,
     pub(crate) is_open: bool,
+    pub(crate) size: Size,
 }
 
 impl Node {
@@ -131,16 +151,8 @@ pub(crate) struct Row {
     pub(crate) wanted: Option<Node>,
     /// On the target.
     pub(crate) current: Option<Node>,
-}
-
-/// What the content of an entry needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
-    Keep,
-    /// Appending or truncating probably gives the wanted content.
-    Resize,
-    /// Removes the current entry and creates the wanted one, of which either may be absent.
-    Replace,
+    /// Whether the entry is renamed, so that the pass may have cleared its mode.
+    pub(crate) is_moved: bool,
 }
 
 fn content(node: Option<&Node>) -> Option<&Content> {
@@ -148,26 +160,35 @@ fn content(node: Option<&Node>) -> Option<&Content> {
 }
 
 impl Row {
-    pub(crate) fn action(&self) -> Action {
-        let current = content(self.current.as_ref());
-        if current == content(self.wanted.as_ref()) {
-            return Action::Keep;
+    /// Whether the wanted file is a later version of the previous pass's, whose copy probably has some of its bytes.
+    pub(crate) fn is_same_file(&self) -> bool {
+        let inodes = self.was.as_ref().zip(self.wanted.as_ref());
+        matches!(content(self.base.as_ref()), Some(Content::File { .. }))
+            && inodes.is_some_and(|(was, is)| was.inode == is.inode)
+    }
+
+    /// Returns the row as it would be if the pass had not narrowed the entry's mode.
+    pub(crate) fn without_gate(&self) -> Self {
+        let mut row = self.clone();
+        if let (Some(base), Some(wanted), Some(current)) =
+            (&self.base, &self.wanted, &mut row.current)
+            && current.content == base.content
+        {
+            let [base, wanted] = [&base.attributes, &wanted.attributes];
+            let own = &mut current.attributes;
+            let rights = own.mode & 0o777;
+            if rights == base.gate(wanted) & 0o777 || (self.is_moved && rights == 0) {
+                let end = if own.acl == base.acl { base } else { wanted };
+                own.mode = (own.mode & !0o777) | (end.mode & 0o777);
+            }
         }
-        // `was` and `base` differ if a power failure has shortened one of them.
-        let is_same_file = current == content(self.base.as_ref())
-            && matches!(current, Some(Content::File { .. }))
-            && self
-                .was
-                .as_ref()
-                .zip(self.wanted.as_ref())
-                .is_some_and(|(was, is)| was.inode == is.inode);
-        if is_same_file { Action::Resize } else { Action::Replace }
+        row
     }
 
     /// Whether the entry is in a state that no step of this pass explains, so that another client has changed it.
     pub(crate) fn is_conflict(&self) -> bool {
         let base = self.base.as_ref();
-        match (&self.current, &self.wanted) {
+        match (&self.without_gate().current, &self.wanted) {
             (None, wanted) => base.is_some() && content(base) == content(wanted.as_ref()),
             (Some(current), Some(wanted)) if current.content == wanted.content => {
                 let base = base.filter(|base| base.content == wanted.content);

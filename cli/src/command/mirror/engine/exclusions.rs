@@ -1,7 +1,10 @@
-//! The paths that a mirror ignores on both sides: its lock, and the trash, which each cluster expires by itself.
+//! The paths that a mirror ignores on both sides: its lock, the trash, which each cluster expires by itself, and those
+//! of `--exclude`.
 
 use doldam_proto::path::FsPath;
 use doldam_proto::trash::{HADOOP_TRASH_NAME, HOMES_NAME, TRASH_NAME};
+
+use crate::tree::glob::{Step, descend_all};
 
 /// The name whose lease keeps other mirrors out. A directory of that name could not be locked.
 pub(crate) const LOCK: &str = ".mirror-lock.doldam-part";
@@ -11,9 +14,15 @@ type Pattern = &'static [&'static str];
 
 const TRASHES: [Pattern; 2] = [&[TRASH_NAME], &[HOMES_NAME, "*", HADOOP_TRASH_NAME]];
 
-/// Patterns that start at the mirrored directory.
+/// Patterns for paths in the mirrored directory.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Exclusions(pub(crate) Vec<Pattern>);
+pub(crate) struct Exclusions {
+    own: Vec<Pattern>,
+    /// The user's patterns for whole paths.
+    pub(crate) paths: Vec<Vec<Step>>,
+    /// The user's patterns for names at any depth.
+    pub(crate) names: Vec<Vec<Step>>,
+}
 
 /// Returns the part of `pattern` that lies below `path`.
 fn below(pattern: Pattern, path: &str) -> Option<Pattern> {
@@ -30,21 +39,42 @@ impl Exclusions {
         for directory in directories {
             patterns.extend(TRASHES.into_iter().filter_map(|it| below(it, directory.as_str())));
         }
-        Self(patterns)
+        Self { own: patterns, ..Self::default() }
     }
 
     /// Returns those that are ordinary paths in the `target` directory, where they may hold its users' data.
     pub(crate) fn foreign_to(&self, target: &FsPath) -> Self {
-        let own = Self::new([target; 2]);
-        Self(self.0.iter().copied().filter(|it| !own.0.contains(it)).collect())
+        let mut foreign = self.clone();
+        foreign.own.retain(|pattern| !Self::new([target; 2]).own.contains(pattern));
+        foreign
     }
 
     pub(crate) fn contains(&self, path: &str) -> bool {
-        self.0.iter().any(|pattern| below(pattern, path).is_some_and(<[_]>::is_empty))
+        let name = &path[path.rfind('/').unwrap_or(0)..];
+        let matches = |steps, path| rests(steps, path).iter().any(|rest| rest.is_empty());
+        self.own.iter().any(|pattern| below(pattern, path).is_some_and(<[_]>::is_empty))
+            || self.paths.iter().any(|steps| matches(steps, path))
+            || self.names.iter().any(|steps| matches(steps, name))
     }
 
-    /// Whether `path` or a path below it is excluded.
-    pub(crate) fn affects(&self, path: &str) -> bool {
-        self.0.iter().any(|pattern| below(pattern, path).is_some())
+    /// Whether `path` or one of its ancestors is excluded.
+    pub(crate) fn covers(&self, path: &str) -> bool {
+        self.contains(path) || path.match_indices('/').any(|(end, _)| self.contains(&path[..end]))
     }
+
+    /// Whether `path` or a path below it is excluded because of its place, so that a rename would change that.
+    pub(crate) fn affects(&self, path: &str) -> bool {
+        self.own.iter().any(|pattern| below(pattern, path).is_some())
+            || self.paths.iter().any(|steps| !rests(steps, path).is_empty())
+    }
+
+    /// Whether a path below `path` can be excluded.
+    pub(crate) fn reaches_below(&self, path: &str) -> bool {
+        !self.names.is_empty() || self.affects(path)
+    }
+}
+
+/// Returns what remains of a pattern after `path`, for each way to match it.
+fn rests<'a>(steps: &'a [Step], path: &str) -> Vec<&'a [Step]> {
+    descend_all(steps, path.split_terminator('/').skip(1))
 }

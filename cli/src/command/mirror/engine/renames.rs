@@ -1,5 +1,8 @@
 //! Finds the renames between two snapshots of the source, by matching the inodes that left a path with those that
 //! arrived at one. A rename that is not found only costs a copy.
+//!
+//! A path that is a file in both snapshots, or a directory in both, must never be empty. So such a directory is never
+//! renamed, although its entries are, and such a file is *cloned* to its new path.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,6 +24,8 @@ fn one_side(side: usize, path: String) -> Listing {
 pub(crate) struct RenameSearch {
     /// The old path of each renamed entry, by its new path.
     pub(crate) found: BTreeMap<String, String>,
+    /// The old paths of the files that are cloned, if they are renamed.
+    pub(crate) refilled: BTreeSet<String>,
     /// Whether an entry was ignored for lack of memory.
     pub(crate) is_incomplete: bool,
     /// For the old and the new snapshot: the path and marker of each inode without a match.
@@ -62,13 +67,20 @@ impl RenameSearch {
 
     /// A directory that `is_partial` is not mirrored whole, so only its entries are renamed.
     pub(crate) fn note(&mut self, row: Row, is_partial: bool) {
-        if let (Some(was), Some(wanted)) = (&row.was, &row.wanted)
-            && was.inode == wanted.inode
-        {
-            if was.is_dir() && !was.is_same_below(wanted) && self.reserve(&row.path, was) {
-                self.changed.push([Some(row.origin), Some(row.path)]);
+        if let (Some(was), Some(wanted)) = (&row.was, &row.wanted) {
+            let persists = row.origin == row.path && was.is_dir() == wanted.is_dir();
+            if was.inode == wanted.inode || (persists && was.is_dir()) {
+                if was.is_dir() && !was.is_same_below(wanted) && self.reserve(&row.path, was) {
+                    self.changed.push([Some(row.origin), Some(row.path)]);
+                }
+                return;
             }
-            return;
+            if persists {
+                if !self.reserve(&row.origin, was) {
+                    return;
+                }
+                self.refilled.insert(row.origin.clone());
+            }
         }
         for (side, path, node) in [(0, row.origin, row.was), (1, row.path, row.wanted)] {
             if let Some(node) = node.filter(|node| !self.matched.contains(&node.inode)) {

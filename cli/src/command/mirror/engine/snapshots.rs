@@ -1,42 +1,11 @@
-//! The names of the mirror's snapshots, which are all the state that it has.
+//! Interprets the names of the mirror's snapshots, which are all the state that it has.
 
 use std::collections::BTreeSet;
 
-/// On the source, what a pass copies. On the target, its verified result.
-pub(crate) const MIRRORED: &str = "mirror";
-/// The target before a pass that has not finished.
-pub(crate) const STARTED: &str = "unfinished-mirror";
-/// The target's result while it is verified.
-pub(crate) const UNVERIFIED: &str = "unverified-mirror";
-/// The target before its own changes were overwritten. The mirror never deletes it.
-pub(crate) const SAVED: &str = "before-mirror";
+pub(crate) use doldam_proto::mirror::{CHECKED, MIRRORED, PassId, SAVED, STARTED, UNVERIFIED};
 
-/// Identifies a pass.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PassId {
-    /// Identifies the two directories, whichever is the source.
-    pub(crate) pair: u32,
-    pub(crate) number: u64,
-    /// The time just before the source's snapshot. It also tells passes apart if a cluster is restored from a backup.
-    pub(crate) time_ms: u64,
-}
-
-impl PassId {
-    /// Returns the name of this pass's snapshot of a `kind`.
-    pub(crate) fn name(self, kind: &str) -> String {
-        format!("{kind}-{:08x}-{:08}-{}", self.pair, self.number, self.time_ms)
-    }
-
-    fn parse(kind: &str, name: &str) -> Option<Self> {
-        let mut parts = name.strip_prefix(kind)?.split('-').skip(1);
-        let id = Self {
-            pair: u32::from_str_radix(parts.next()?, 16).ok()?,
-            number: parts.next()?.parse().ok()?,
-            time_ms: parts.next()?.parse().ok()?,
-        };
-        (id.name(kind) == name).then_some(id)
-    }
-}
+const HOUR_MS: u64 = 60 * 60 * 1000;
+const HOURS_KEPT: usize = 24;
 
 /// Returns the passes that have a snapshot of a `kind` among `names`.
 pub(crate) fn passes(kind: &str, names: &[String]) -> BTreeSet<PassId> {
@@ -48,6 +17,48 @@ pub(crate) fn unfinished(names: &[String]) -> Option<PassId> {
     passes(STARTED, names).difference(&passes(MIRRORED, names)).last().copied()
 }
 
+/// Returns the latest time at which the data of the pass `id` was current, on a target with the snapshots `names`.
+pub(crate) fn as_of_ms(id: PassId, names: &[String]) -> u64 {
+    let is_of_pass = |check: &PassId| (check.pair, check.number) == (id.pair, id.number);
+    passes(CHECKED, names).into_iter().rfind(is_of_pass).unwrap_or(id).time_ms
+}
+
+/// Returns the newest pass that a source with the snapshots `names` has received from a mirror other than `pair`.
+pub(crate) fn upstream(pair: u32, names: &[String]) -> Option<PassId> {
+    let others = passes(CHECKED, names).into_iter().filter(|id| id.pair != pair);
+    let other = others.max_by_key(|id| id.time_ms)?.pair;
+    passes(MIRRORED, names).into_iter().rfind(|id| id.pair == other)
+}
+
+/// Which verified snapshots a site keeps.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Retention {
+    /// The number of the newest ones.
+    pub(crate) count: usize,
+    /// Also the first of the newest day, and of this many earlier ones. Unless it is 0, likewise for 24 hours.
+    pub(crate) days: usize,
+}
+
+impl Retention {
+    pub(crate) const SOURCE: Self = Self { count: 1, days: 0 };
+
+    /// Returns the passes before `newest` whose snapshots are not kept. Only hours and days with a snapshot count, so
+    /// neither a pause nor a jump of the clock expires the history.
+    pub(crate) fn expired(self, ids: &BTreeSet<PassId>, newest: PassId) -> Vec<PassId> {
+        let mut ids: Vec<PassId> = ids.range(..=newest).copied().collect();
+        let mut kept: BTreeSet<PassId> = ids.iter().rev().take(self.count).copied().collect();
+        if self.days > 0 {
+            for (period_ms, earlier) in [(HOUR_MS, HOURS_KEPT), (24 * HOUR_MS, self.days)] {
+                let periods =
+                    ids.chunk_by(|one, next| one.time_ms / period_ms == next.time_ms / period_ms);
+                kept.extend(periods.rev().take(earlier + 1).map(|period| period[0]));
+            }
+        }
+        ids.retain(|id| !kept.contains(id));
+        ids
+    }
+}
+
 /// The passes of one pair of directories.
 #[derive(Debug)]
 pub(crate) struct History {
@@ -57,6 +68,10 @@ pub(crate) struct History {
     pub(crate) base: Option<PassId>,
     /// It may belong to another pair.
     pub(crate) unfinished: Option<PassId>,
+    /// The latest time at which the data of the target's newest verified snapshot was current.
+    pub(crate) as_of_ms: Option<u64>,
+    /// A pass that has reached the target, but which the source has forgotten.
+    pub(crate) forgotten: Option<PassId>,
 }
 
 impl History {
@@ -65,10 +80,50 @@ impl History {
             passes(MIRRORED, names).into_iter().filter(|id| id.pair == pair).collect()
         });
         let base = on_source.intersection(&on_target).last().copied();
-        Self { on_source, on_target, base, unfinished: unfinished(target) }
+        let unfinished = unfinished(target);
+        let newest = on_target.last().copied();
+        // A target that was the source until now may have the snapshot of a pass that never left it.
+        let was_source =
+            base.is_some() && !passes(CHECKED, target).iter().any(|id| id.pair == pair);
+        let received = unfinished.filter(|id| id.pair == pair).or(newest.filter(|_| !was_source));
+        let forgotten = received.filter(|id| Some(id) > on_source.last());
+        let as_of_ms = base.or(newest).map(|id| as_of_ms(id, target));
+        Self { on_source, on_target, base, unfinished, as_of_ms, forgotten }
+    }
+
+    /// Returns the pass against whose snapshot the target's own changes are found. A target that was restored from a
+    /// backup has only snapshots that the source has deleted since.
+    pub(crate) fn target_base(&self) -> Option<PassId> {
+        self.base.or(self.on_target.last().copied().filter(|id| Some(id) < self.on_source.last()))
     }
 
     pub(crate) fn next_number(&self) -> u64 {
         self.on_source.union(&self.on_target).last().map_or(1, |id| id.number.saturating_add(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_week_of_history_survives_frequent_passes_and_a_jump_of_the_clock() {
+        let mut ids = BTreeSet::new();
+        let mut pass = |number: u64, time_ms: u64| {
+            let id = PassId { pair: 1, number, time_ms };
+            ids.insert(id);
+            for old in (Retention { count: 10, days: 7 }).expired(&ids, id) {
+                ids.remove(&old);
+            }
+            ids.iter().map(|id| id.time_ms / HOUR_MS).collect::<Vec<_>>()
+        };
+        let mut hours = Vec::new();
+        for minute in 0..=60 * 240_u64 {
+            hours = pass(minute, minute * 60_000);
+        }
+        let days = (3..9).map(|day| day * 24);
+        let expected: Vec<u64> = days.chain(216..=239).chain([239; 9]).chain([240]).collect();
+        assert_eq!(hours, expected);
+        assert_eq!(pass(20_000, 9000 * HOUR_MS)[0], 4 * 24);
     }
 }
