@@ -5,6 +5,7 @@
 //!
 //! - [`replica`]: the replica types and states.
 //! - [`inventory`]: all replicas of the datanode, with incrementally updated fingerprints.
+//! - [`shared_files`]: which replicas are hard links to the same data file.
 //! - [`failed_volume_grace`]: how long the replicas of a failed data directory are left untouched.
 //! - [`pack_plan`]: when a pack is compacted, and which copy of a packed replica is kept.
 //! - [`receive`]: frame order, limits, verification and acknowledgement of an incoming block.
@@ -43,6 +44,7 @@ pub(crate) mod reed_solomon;
 pub(crate) mod repair_throttle;
 pub(crate) mod replica;
 pub(crate) mod scrub_plan;
+pub(crate) mod shared_files;
 pub(crate) mod startup_plan;
 pub(crate) mod volume_choice;
 pub(crate) mod write_route;

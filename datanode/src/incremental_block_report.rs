@@ -104,6 +104,11 @@ impl PendingReports {
         Ok(())
     }
 
+    /// Makes the next heartbeat leave immediately.
+    pub(crate) fn hurry(&self) {
+        self.changed.notify_one();
+    }
+
     /// Waits until there may be something new to send. Cancel-safe.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;

@@ -80,6 +80,7 @@ pub(crate) struct Metrics {
     registered: Gauge,
     available_bytes: Family<DirectoryLabels, Gauge>,
     stored_bytes: Family<DirectoryLabels, Gauge>,
+    shared_bytes: Family<DirectoryLabels, Gauge>,
     disk_used_bytes: Family<DirectoryLabels, Gauge>,
     free_inodes: Family<DirectoryLabels, Gauge>,
     sync_seconds: Family<DirectoryLabels, Gauge<f64, AtomicU64>>,
@@ -106,6 +107,8 @@ pub(crate) struct DirectoryGauges {
     pub(crate) path: String,
     pub(crate) available: u64,
     pub(crate) stored: u64,
+    /// The further bytes that the blocks would take if none shared its file.
+    pub(crate) shared: u64,
     pub(crate) disk_used: u64,
     pub(crate) free_inodes: Option<u64>,
     pub(crate) sync_us: u64,
@@ -140,6 +143,7 @@ impl Metrics {
             registered: Gauge::default(),
             available_bytes: Family::default(),
             stored_bytes: Family::default(),
+            shared_bytes: Family::default(),
             disk_used_bytes: Family::default(),
             free_inodes: Family::default(),
             sync_seconds: Family::default(),
@@ -191,8 +195,10 @@ impl Metrics {
         registry.register("heartbeats", "Heartbeats sent", self.heartbeats.clone());
         let help = "Free space for new blocks in bytes";
         registry.register_with_unit("available", help, Unit::Bytes, self.available_bytes.clone());
-        let help = "Bytes of stored blocks";
+        let help = "Bytes of stored blocks. Those that server-side copies share count once";
         registry.register_with_unit("stored", help, Unit::Bytes, self.stored_bytes.clone());
+        let help = "Further bytes that the blocks would take if server-side copies shared none";
+        registry.register_with_unit("shared", help, Unit::Bytes, self.shared_bytes.clone());
         let help = "Bytes in use on the file system of a data directory, including overhead and other programs";
         registry.register_with_unit("disk_used", help, Unit::Bytes, self.disk_used_bytes.clone());
         let help = "Free inodes on the file system of a data directory, if it limits them";
@@ -217,8 +223,7 @@ impl Metrics {
         let help =
             "Completed scrub passes over a data directory, including those before the last start";
         registry.register("scrub_passes", help, self.scrub_passes.clone());
-        let help =
-            "Bytes of a data directory verified in the current scrub pass, out of its stored_bytes";
+        let help = "Bytes of a data directory verified in this scrub pass, out of stored_bytes plus shared_bytes";
         registry.register_with_unit("scrub_pass", help, Unit::Bytes, self.scrub_pass_bytes.clone());
         let help = "Upper bound on the time since any replica in a data directory was verified";
         let oldest = self.scrub_oldest_seconds.clone();
@@ -339,6 +344,7 @@ impl Metrics {
             self.folder_draining.get_or_create(&labels).set(i64::from(directory.draining));
             self.available_bytes.get_or_create(&labels).set(number(directory.available));
             self.stored_bytes.get_or_create(&labels).set(number(directory.stored));
+            self.shared_bytes.get_or_create(&labels).set(number(directory.shared));
             self.disk_used_bytes.get_or_create(&labels).set(number(directory.disk_used));
             if let Some(inodes) = directory.free_inodes {
                 self.free_inodes.get_or_create(&labels).set(number(inodes));

@@ -398,6 +398,9 @@ pub(crate) fn build_store(storages: Vec<Arc<Storage>>, found: Vec<Scan>) -> Arc<
             }
             inventory.insert(key, replica);
         }
+        for (original, link) in scan.shared {
+            inventory.share(storage.volume.index(), original, link);
+        }
         damage.extend(scan.damage);
         oversized.extend(scan.oversized);
         if scan.removed > 0 {

@@ -103,6 +103,9 @@ fn store_over(
         for (key, replica) in found.replicas {
             inventory.insert(key, replica);
         }
+        for (original, link) in found.shared {
+            inventory.share(storage.volume.index(), original, link);
+        }
         open.extend(found.open.into_iter().map(|found| (Arc::clone(&storage.volume), found)));
     }
     let store = Arc::new(BlockStore::new(storages, inventory));

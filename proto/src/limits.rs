@@ -75,6 +75,10 @@ pub const TEXT_BYTES_MAX: usize = 1024;
 
 /// The number of buckets into which a datanode's block report is divided. It must be a power of two.
 pub const REPORT_BUCKETS: u32 = 1024;
+/// The maximum number of block ids in one list of the replicas that share their files.
+pub const SHARED_BLOCKS_MAX: usize = 512;
+/// The maximum number of such lists in one heartbeat.
+pub const SHARED_LISTS_MAX: usize = 16;
 /// The first id of the datanode commands for lease recovery. All other commands have lower ids.
 pub const RECOVERY_ORDERS_FROM: u64 = 1 << 63;
 

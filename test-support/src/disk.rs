@@ -366,9 +366,10 @@ impl Disk for SimDisk {
         let folder = state.names.folder(path)?;
         let entries = folder.iter().map(|(name, entry)| match entry {
             Entry::File(inode) => {
-                DirEntry { name: name.clone(), is_dir: false, bytes: inode.lock().len() }
+                let link_id = Some(Arc::as_ptr(inode).addr() as u64);
+                DirEntry { name: name.clone(), is_dir: false, bytes: inode.lock().len(), link_id }
             }
-            Entry::Folder => DirEntry { name: name.clone(), is_dir: true, bytes: 0 },
+            Entry::Folder => DirEntry { name: name.clone(), is_dir: true, bytes: 0, link_id: None },
         });
         Ok(entries.collect())
     }

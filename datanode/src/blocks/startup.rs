@@ -32,6 +32,8 @@ use crate::engine::startup_plan::{Found, Place, StartupState, plan};
 pub(crate) struct Scan {
     /// The finalized replicas, including quarantined ones.
     pub(crate) replicas: BTreeMap<ReplicaKey, Replica>,
+    /// Pairs of those replicas whose data files are hard links to each other.
+    pub(crate) shared: Vec<(ReplicaKey, ReplicaKey)>,
     /// Descriptions of the corruption of those replicas that this scan quarantined.
     pub(crate) damage: Vec<(ReplicaKey, String)>,
     /// Open blocks that their writers did not finish.
@@ -44,6 +46,18 @@ pub(crate) struct Scan {
     pub(crate) unknown: Vec<PathBuf>,
     /// The hashes files that are not yet assigned to an open block.
     hashes: BTreeSet<ReplicaKey>,
+    /// The first replica of each linked data file, by the file's id and the replica's length.
+    linked: BTreeMap<(u64, u64), ReplicaKey>,
+}
+
+impl Scan {
+    fn add(&mut self, key: ReplicaKey, replica: Replica, data: Option<&Entry>) {
+        self.replicas.insert(key, replica);
+        if let Some(link_id) = data.and_then(|data| data.link_id) {
+            let first = *self.linked.entry((link_id, replica.length)).or_insert(key);
+            self.shared.extend((first != key).then_some((first, key)));
+        }
+    }
 }
 
 /// An open (unfinished) block found at start-up.
@@ -72,6 +86,7 @@ struct Entry {
     name: ReplicaName,
     kind: FileKind,
     bytes: u64,
+    link_id: Option<u64>,
 }
 
 /// The path of a data directory, and the reason why it cannot be used.
@@ -246,7 +261,7 @@ fn list(
             scan.unknown.push(path);
             continue;
         };
-        let entry = Entry { name, kind, bytes: entry.bytes };
+        let entry = Entry { name, kind, bytes: entry.bytes, link_id: entry.link_id };
         let (found, entries) = match kind {
             FileKind::Copy => {
                 // Discard an unfinished re-replication, which can simply be repeated.
@@ -389,7 +404,7 @@ fn settle_published(storage: &Storage, key: ReplicaKey, files: &Files, scan: &mu
         FileKind::Data | FileKind::Copy | FileKind::Side | FileKind::Hashes => ReplicaState::Final,
     };
     let volume = storage.volume.index();
-    scan.replicas.insert(key, Replica { length, volume, state, packed: None });
+    scan.add(key, Replica { length, volume, state, packed: None }, Some(data));
 }
 
 fn settle_bad(
@@ -412,7 +427,8 @@ fn settle_bad(
     let length = name.length.unwrap_or_default();
     let state = ReplicaState::Quarantined;
     let volume = storage.volume.index();
-    scan.replicas.insert(key, Replica { length, volume, state, packed: None });
+    let data = name_from.iter().find_map(|place| files.data.get(place));
+    scan.add(key, Replica { length, volume, state, packed: None }, data);
     if let Some(what) = damage {
         warn!(%key, what, "quarantined a corrupt replica");
         scan.damage.push((key, what));

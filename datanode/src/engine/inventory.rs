@@ -17,6 +17,7 @@ use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::limits::REPORT_BUCKETS;
 
 use super::replica::{PackSlot, Replica, ReplicaKey, ReplicaState, VolumeIndex};
+use super::shared_files::SharedFiles;
 
 /// The index of all replicas on a datanode.
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub(crate) struct Inventory {
     root: Fingerprint,
     /// The number of replicas in each data directory, and their total length.
     stored: BTreeMap<VolumeIndex, (u64, u64)>,
+    shared: SharedFiles,
     quarantined: u64,
     /// Replicas that are not corrupt, but are excluded from block reports because their data directory failed.
     withdrawn: BTreeSet<ReplicaKey>,
@@ -39,6 +41,7 @@ impl Inventory {
             buckets: vec![Fingerprint::default(); REPORT_BUCKETS as usize],
             root: Fingerprint::default(),
             stored: BTreeMap::new(),
+            shared: SharedFiles::default(),
             quarantined: 0,
             withdrawn: BTreeSet::new(),
         }
@@ -61,12 +64,29 @@ impl Inventory {
         let replica = self.replicas.remove(&key)?;
         self.remove_from_fingerprints(key, &replica);
         self.withdrawn.remove(&key);
+        self.shared.leave(key, &replica);
         if let Some((count, bytes)) = self.stored.get_mut(&replica.volume) {
             *count -= 1;
             *bytes -= replica.length;
         }
         self.quarantined -= u64::from(!replica.is_good());
         Some(replica)
+    }
+
+    /// Records that the data file of `link` is a hard link to that of `original`. Does nothing unless both replicas are
+    /// still in `volume`, and have the same length.
+    pub(crate) fn share(&mut self, volume: VolumeIndex, original: ReplicaKey, link: ReplicaKey) {
+        let in_files = |key| self.get(key).filter(|held| held.location() == (volume, None));
+        if let (Some(first), Some(second)) = (in_files(original), in_files(link))
+            && first.length == second.length
+        {
+            self.shared.join(original, link, &second);
+        }
+    }
+
+    /// Returns the replicas that share their data files.
+    pub(crate) fn shared(&self) -> &SharedFiles {
+        &self.shared
     }
 
     /// Changes a replica's state. Returns `false` if the replica does not exist.
@@ -232,9 +252,9 @@ impl Inventory {
         self.replicas.len() as u64
     }
 
-    /// Returns the total length of the replicas in one data directory.
+    /// Returns the total length of the replicas in one data directory. A shared file counts once.
     pub(crate) fn stored_bytes(&self, volume: VolumeIndex) -> u64 {
-        self.stored.get(&volume).map_or(0, |(_, bytes)| *bytes)
+        self.stored.get(&volume).map_or(0, |(_, bytes)| *bytes) - self.shared.saved_bytes(volume)
     }
 
     /// Returns the number of replicas in one data directory.
@@ -278,6 +298,30 @@ mod tests {
     fn buckets_that_do_not_exist_are_not_listed_and_empty_ones_are() {
         let listed = Inventory::new().list_buckets(&[REPORT_BUCKETS, 3, u32::MAX]);
         assert_eq!(listed.into_iter().collect::<Vec<_>>(), vec![(3, vec![])]);
+    }
+
+    #[test]
+    fn a_shared_file_counts_once_until_its_last_replica_is_removed() {
+        let mut inventory = Inventory::new();
+        let key = |block| ReplicaKey::new(block, 1);
+        let volume = VolumeIndex(0);
+        let state = |inventory: &Inventory| {
+            let shared = inventory.shared().blocks_from(BlockId(0)).map(|block| block.0);
+            (inventory.stored_bytes(volume), shared.collect::<Vec<_>>())
+        };
+        for block in 1..=5 {
+            inventory.insert(key(block), replica(10, ReplicaState::Final));
+        }
+        for (original, link) in [(1, 2), (2, 3), (1, 3), (4, 5), (9, 1)] {
+            inventory.share(volume, key(original), key(link));
+        }
+        assert_eq!(state(&inventory), (20, vec![1, 2, 3, 4, 5]));
+        inventory.remove(key(1));
+        assert_eq!(state(&inventory), (20, vec![2, 3, 4, 5]));
+        inventory.remove(key(3));
+        assert_eq!(state(&inventory), (20, vec![4, 5]));
+        inventory.insert(key(4), replica(10, ReplicaState::Final));
+        assert_eq!(state(&inventory), (30, vec![]), "a replacement has a file of its own");
     }
 
     #[derive(Debug, Clone)]

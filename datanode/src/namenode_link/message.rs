@@ -1,18 +1,24 @@
 //! Builds heartbeat messages.
 
-use doldam_proto::limits::{DATA_DIRECTORIES_MAX, TEXT_BYTES_MAX};
+use doldam_proto::id::BlockId;
+use doldam_proto::limits::{DATA_DIRECTORIES_MAX, SHARED_BLOCKS_MAX, TEXT_BYTES_MAX};
 use doldam_proto::wire::replica_event::Kind;
 use doldam_proto::wire::{self, VolumeMode};
+use doldam_runtime::limit::Limit;
 use tracing::trace;
 
 use super::Registration;
 use crate::blocks::volume::Volume;
+use crate::engine::inventory::Inventory;
 use crate::engine::orders::Answer;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 use crate::incremental_block_report::{Bundle, Report};
 use crate::metrics::{DirectoryGauges, Gauges};
 use crate::node::Node;
+
+/// Maximum number of block ids in one response to `ListShared`.
+const SHARED_PER_LIST: Limit = Limit::new("datanode.shared_blocks", SHARED_BLOCKS_MAX);
 
 /// Builds a heartbeat from the datanode's status and the pending reports in `bundle`. It accesses no disk, because a
 /// disk might hang.
@@ -92,6 +98,18 @@ pub(crate) fn compose(
     message
 }
 
+/// Lists the replicas that share their files, from `first_block` on. The list does not cover the ids of future blocks.
+pub(super) fn shared_blocks(inventory: &Inventory, first_block: u64) -> wire::SharedBlocks {
+    let mut shared = inventory.shared().blocks_from(BlockId(first_block)).map(|block| block.0);
+    let block_ids: Vec<u64> = shared.by_ref().take(SHARED_PER_LIST.get()).collect();
+    let last_listed = block_ids.last().copied().unwrap_or(first_block);
+    let last_stored = inventory.last_block().map_or(0, |block| block.0);
+    let end_block = shared
+        .find(|block| *block > last_listed)
+        .unwrap_or(last_stored.max(first_block).saturating_add(1));
+    wire::SharedBlocks { first_block, end_block, block_ids }
+}
+
 /// Shortens `text` to the length that the namenode accepts.
 pub(super) fn shortened(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
@@ -106,6 +124,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
     let mode = if volume.is_draining() { VolumeMode::Draining } else { VolumeMode::InService };
     let obstacle = volume.service.obstacle.lock().clone();
     let replicas = node.store.map.lock().inventory.count_in(volume.index());
+    let shared = node.store.map.lock().inventory.shared().saved_bytes(volume.index());
     let (space, scrub) = (node.store.disks.reported_space(volume), volume.scrub());
     let failure = shortened(volume.failure().unwrap_or_default());
     let (denied_replicas, denial) = volume.denial();
@@ -118,6 +137,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
         unlisted: volume.is_unlisted(),
         capacity: space.total,
         used: node.store.map.used_bytes(volume.index()),
+        shared,
         available: space.available,
         failed: volume.has_failed(),
         failure,
@@ -137,6 +157,7 @@ fn gauges(volume: &wire::VolumeStatus, directory: &Volume) -> DirectoryGauges {
         path: volume.path.clone(),
         available: volume.available,
         stored: volume.used,
+        shared: volume.shared,
         sync_us: volume.sync_us,
         failed: volume.failed,
         draining: matches!(volume.mode(), VolumeMode::Draining | VolumeMode::Drained),
@@ -188,7 +209,27 @@ mod tests {
     use doldam_proto::id::NodeId;
 
     use super::*;
+    use crate::engine::replica::{Replica, ReplicaState, VolumeIndex};
     use crate::testing::cluster::TestNode;
+
+    #[test]
+    fn a_list_of_shared_blocks_covers_only_what_it_knows() {
+        let mut inventory = Inventory::new();
+        let volume = VolumeIndex(0);
+        let key = |block| ReplicaKey::new(block, 1);
+        for block in 1..=2000 {
+            let replica = Replica { length: 1, volume, state: ReplicaState::Final, packed: None };
+            inventory.insert(key(block), replica);
+        }
+        (2..=600).for_each(|half| inventory.share(volume, key(2), key(2 * half)));
+        let listed = |first| {
+            let list = shared_blocks(&inventory, first);
+            (list.block_ids.len(), list.end_block)
+        };
+        assert_eq!(listed(1), (512, 1026));
+        assert_eq!(listed(1026), (88, 2001));
+        assert_eq!(listed(3000), (0, 3001));
+    }
 
     #[tokio::test]
     async fn results_of_commands_from_an_earlier_epoch_are_not_sent() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use doldam_proto::convert::datanode::Order;
 use doldam_proto::id::{BlockId, Generation};
-use doldam_proto::limits::TEXT_BYTES_MAX;
+use doldam_proto::limits::{SHARED_LISTS_MAX, TEXT_BYTES_MAX};
 use doldam_proto::wire;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
 use doldam_runtime::clock::Uptime;
@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use tracing::warn;
 
-use super::message::{compose, shortened, status_of};
+use super::message::{compose, shared_blocks, shortened, status_of};
 use super::{End, Registration};
 use crate::blocks::replicas::sweep::{Sweep, is_due};
 use crate::driver::LinkEvent;
@@ -56,8 +56,17 @@ pub(super) async fn run(
     let sweep = Some(Sweep::START);
     let swept = node.store.map.sweep_count();
     let offers_parity = registration.orphans.0 < registration.orphans.1;
-    let mut session =
-        Session { node, registration, outgoing, sequence: 0, told_at, swept, sweep, offers_parity };
+    let mut session = Session {
+        node,
+        registration,
+        outgoing,
+        sequence: 0,
+        told_at,
+        swept,
+        sweep,
+        offers_parity,
+        shared_asked: Vec::new(),
+    };
     // Queue the first heartbeat before opening the stream, because the server may wait for it before responding.
     if let Err(end) = session.send(Vec::new(), None).await {
         return end;
@@ -113,6 +122,8 @@ struct Session<'a> {
     sweep: Option<Sweep>,
     /// Whether parity blocks remain to be offered to a restored namenode.
     offers_parity: bool,
+    /// The first block of each `ListShared` that the next heartbeat answers. The namenode repeats further ones.
+    shared_asked: Vec<u64>,
 }
 
 impl Session<'_> {
@@ -151,7 +162,9 @@ impl Session<'_> {
                         if self.hear(driver, &to_measure, &to_change, message).await.is_err() {
                             return End::Stopping; // The command driver is gone, so the server is stopping.
                         }
-                        continue;
+                        if self.shared_asked.is_empty() {
+                            continue;
+                        }
                     }
                     Ok(None) => return Status::unavailable("the namenode ended the stream").into(),
                     Err(status) => return End::Lost(status),
@@ -165,7 +178,7 @@ impl Session<'_> {
 
     /// Passes the commands in `message` to the driver. An invalid command fails individually, and the others still run.
     async fn hear(
-        &self,
+        &mut self,
         driver: &mpsc::Sender<LinkEvent>,
         to_measure: &mpsc::Sender<(u64, wire::MeasureOrder)>,
         to_change: &mpsc::Sender<(u64, wire::DiskOrder)>,
@@ -187,6 +200,11 @@ impl Session<'_> {
             }
             if let Some(wire::order::Kind::Disk(order)) = order.kind {
                 _ = to_change.try_send((id, order));
+                continue;
+            }
+            if let Some(wire::order::Kind::ListShared(list)) = order.kind {
+                self.shared_asked.push(list.first_block);
+                self.shared_asked.truncate(SHARED_LISTS_MAX);
                 continue;
             }
             if let Some(wire::order::Kind::Derive(derive)) = order.kind {
@@ -235,7 +253,15 @@ impl Session<'_> {
         self.sequence += 1;
         let message = compose(self.node, self.registration, self.sequence, bundle);
         let (disk_results, offers_parity) = (Vec::from_iter(disk), self.offers_parity);
-        let message = wire::DatanodeMessage { measured, disk_results, offers_parity, ..message };
+        let list = |first| shared_blocks(&self.node.store.map.lock().inventory, first);
+        let shared_blocks = self.shared_asked.drain(..).map(list).collect();
+        let message = wire::DatanodeMessage {
+            measured,
+            disk_results,
+            offers_parity,
+            shared_blocks,
+            ..message
+        };
         match self.outgoing.send_timeout(message, SEND_TIMEOUT).await {
             Ok(()) => {
                 self.node.metrics.heartbeat();

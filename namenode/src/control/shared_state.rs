@@ -252,6 +252,13 @@ impl ClusterState {
         }
     }
 
+    /// Records which replicas of a datanode share their disk space.
+    pub(crate) fn note_shared(&self, node: NodeId, lists: Vec<doldam_proto::wire::SharedBlocks>) {
+        if !lists.is_empty() {
+            self.cluster.write().note_shared(self.now(), node, lists);
+        }
+    }
+
     /// Records that a heartbeat stream has ended, for any reason.
     pub(crate) fn stream_closed(&self, node: NodeId, session: Session) {
         self.links.close(node, session);

@@ -15,6 +15,7 @@ pub mod node;
 pub mod reboot;
 pub mod retirement;
 pub mod scaling;
+pub mod sharing;
 pub mod slow;
 pub mod summary;
 pub mod topology;

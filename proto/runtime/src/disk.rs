@@ -44,6 +44,8 @@ pub struct DirEntry {
     pub is_dir: bool,
     /// The length in bytes of a file, or 0 for other entries.
     pub bytes: u64,
+    /// An id that only the hard links to this file have in common. It may be `None` if the file has one name.
+    pub link_id: Option<u64>,
 }
 
 /// The capacity and free space of a file system, in bytes.

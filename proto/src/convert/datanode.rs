@@ -150,7 +150,7 @@ impl TryFrom<wire::Order> for Order {
             Some(Kind::Recover(recover)) => OrderKind::Recover(recover.try_into()?),
             Some(Kind::Finish(finish)) => OrderKind::Finish(finish.try_into()?),
             Some(Kind::Cancel(cancel)) => OrderKind::Cancel(cancel.copy_order_id),
-            Some(Kind::Measure(_) | Kind::Disk(_) | Kind::Derive(_)) => {
+            Some(Kind::Measure(_) | Kind::Disk(_) | Kind::Derive(_) | Kind::ListShared(_)) => {
                 return Err(BadMessage::new("kind", "not a queued command"));
             }
             None => return Err(BadMessage::new("kind", "a command unknown to this version")),

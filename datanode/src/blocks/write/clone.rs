@@ -72,6 +72,7 @@ impl BlockStore {
             Readable::Whole(replica) => self.link(twin, replica)?,
             Readable::Open(..) => None,
         };
+        let linked_in = linked.as_ref().map(|partial| partial.volume.index());
         let (partial, tree) = match linked {
             Some(partial) => (partial, BlockTree::from_full_groups(twin.file_offset, groups, None)),
             None => self.copy_verified(twin, &original, &groups, done)?,
@@ -79,6 +80,11 @@ impl BlockStore {
         let empty = || StoreError::TooShort { key: twin.original, length: 0 };
         let digest = tree.digest().ok_or_else(empty)?;
         let durable = partial.publish(&tree, &digest, sync)?;
+        if let Some(volume) = linked_in {
+            self.map.lock().inventory.share(volume, twin.original, twin.key);
+            // The namenode must not plan with usage figures that show no shared bytes.
+            self.reports.hurry();
+        }
         Ok(Assembled { length: twin.length, digest, durable })
     }
 

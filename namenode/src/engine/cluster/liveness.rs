@@ -124,6 +124,7 @@ impl Cluster {
         }
         node.heard_at = now;
         node.load = load;
+        node.shared_lists.expire(now);
         node.listed_replicas = None;
         node.lost_at = None;
         node.written_off = false;

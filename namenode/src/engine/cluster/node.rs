@@ -95,8 +95,10 @@ impl Liveness {
 pub struct Load {
     /// The total size of the node's working volumes, in bytes.
     pub capacity: u64,
-    /// The bytes used by blocks.
+    /// The bytes used by blocks. A file that several replicas share counts once.
     pub used: u64,
+    /// The further bytes that the blocks would use if none [shared](super::sharing) its file.
+    pub shared: u64,
     /// The bytes available for new blocks.
     pub available: u64,
     /// The number of open block streams.
@@ -173,6 +175,7 @@ pub struct Node {
     pub(super) listed_replicas: Option<u64>,
     /// The end of the [reboot wait](super::reboot), while the node is dead and in one.
     pub(super) reboot_wait_end: Option<Uptime>,
+    pub(super) shared_lists: super::sharing::SharedLists,
 }
 
 /// The state of a session's heartbeat stream.
@@ -211,6 +214,7 @@ impl Node {
             awaited_as: NodeState::Suspect,
             listed_replicas: None,
             reboot_wait_end: None,
+            shared_lists: super::sharing::SharedLists::default(),
         }
     }
 

@@ -9,6 +9,8 @@
 //! if it is too full even after its outgoing moves, and a target only if it has space even after its incoming moves.
 //! Otherwise blocks would be moved back and forth.
 //!
+//! A replica that [shares](crate::engine::cluster::sharing) its disk space never moves.
+//!
 //! [`moves`] has the balancer's state, and [`run`] chooses the blocks to move.
 
 pub mod automatic;

@@ -4,6 +4,7 @@
 //! the other parts see the load.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
@@ -15,6 +16,7 @@ use super::copy::task::{CopyTask, Tasks};
 use super::copy::throttle::RateLimiter;
 use super::{Action, PlannerContext, RepairLimits};
 use crate::engine::cluster::Uptime;
+use crate::engine::cluster::sharing::{ASK_AGAIN_AFTER, Question};
 
 /// The timeout of a command that transfers no block.
 pub(super) const SHORT_ORDER_TIMEOUT: Duration = Duration::from_mins(1);
@@ -41,6 +43,8 @@ pub(super) struct Scheduler {
     tasks: Tasks,
     /// The datanodes that each running rebuild reads from, by its block and target.
     rebuild_sources: BTreeMap<(BlockId, NodeId), Vec<NodeId>>,
+    /// The recent questions about shared replicas, and when each was asked.
+    asked: BTreeMap<Question, Uptime>,
     actions: Vec<Action>,
     last_order: u64,
 }
@@ -55,6 +59,7 @@ impl Scheduler {
             is_store_behind: false,
             tasks: Tasks::default(),
             rebuild_sources: BTreeMap::new(),
+            asked: BTreeMap::new(),
             actions: Vec::new(),
             last_order: 0,
         }
@@ -94,6 +99,17 @@ impl Scheduler {
         let order_id = earlier.unwrap_or(order.order_id);
         self.actions.push(Action::Order(node, Order { order_id, ..order }));
         order_id
+    }
+
+    /// Sends those of the `questions` that were not asked recently.
+    pub(super) fn ask(&mut self, now: Uptime, questions: Vec<Question>) {
+        self.asked.retain(|_, at| now < *at + ASK_AGAIN_AFTER);
+        for question in questions {
+            if let Entry::Vacant(entry) = self.asked.entry(question) {
+                entry.insert(now);
+                self.send(question.node, question.command(), SHORT_ORDER_TIMEOUT);
+            }
+        }
     }
 
     pub(super) fn propose(&mut self, change: Change) {

@@ -60,6 +60,8 @@ pub(super) struct World {
     pub(super) auto_verifies: bool,
     /// Whether all nodes report that they yield to clients.
     pub(super) has_clients: bool,
+    /// The blocks whose replicas share one file on each node.
+    pub(super) shared: BTreeSet<BlockId>,
     /// The feature level whose rules commands follow.
     pub(super) level: u32,
     /// The number of records that the planner has read while it was polled.
@@ -86,6 +88,7 @@ impl World {
             auto_confirms: true,
             auto_verifies: true,
             has_clients: false,
+            shared: BTreeSet::new(),
             sessions: BTreeMap::new(),
             level: FEATURE_LEVEL,
             reads: 0,
@@ -194,11 +197,30 @@ impl World {
 
     fn load(&self, id: NodeId) -> Load {
         let capacity = self.measured_length.map_or(1 << 40, |length| 100 * length);
-        let used = self.measured_length.map_or(0, |length| self.replicas_on(id.0) * length);
+        let links = self.shared_on(id).len().saturating_sub(1) as u64;
+        let used =
+            self.measured_length.map_or(0, |length| (self.replicas_on(id.0) - links) * length);
         let room = if self.measured_length.is_some() { capacity - used } else { capacity / 2 };
         let available = self.room.get(&id).copied().unwrap_or(room);
         let yields_to_clients = self.has_clients;
-        Load { capacity, used, available, yields_to_clients, ..Load::default() }
+        let shared = links * LENGTH;
+        Load { capacity, used, shared, available, yields_to_clients, ..Load::default() }
+    }
+
+    fn shared_on(&self, node: NodeId) -> Vec<u64> {
+        let held = self.shared.iter().filter(|block| self.block(**block).good.contains(&node));
+        held.map(|block| block.0).collect()
+    }
+
+    /// Responds if `action` asks for shared replicas, with a list that covers two blocks. Returns whether it did.
+    fn list_shared(&mut self, action: &Action) -> bool {
+        let Action::Order(node, order) = action else { return false };
+        let Some(wire::order::Kind::ListShared(list)) = order.kind else { return false };
+        let first_block = list.first_block;
+        let block_ids = self.shared_on(*node);
+        let list = wire::SharedBlocks { first_block, end_block: first_block + 2, block_ids };
+        self.cluster.note_shared(self.now, *node, vec![list]);
+        true
     }
 
     /// Makes all nodes report their real usage, on disks with space for 100 blocks of `length` bytes.
@@ -306,7 +328,9 @@ impl World {
             self.reads += counting.seen.get();
             let is_done = slice.is_empty() && !self.planner.has_backlog();
             for action in slice {
-                if !(self.auto_verifies && self.pass_verification(&action)) {
+                if !(self.list_shared(&action)
+                    || (self.auto_verifies && self.pass_verification(&action)))
+                {
                     actions.push(action);
                 }
             }

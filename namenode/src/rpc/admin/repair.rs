@@ -172,7 +172,7 @@ pub(super) fn status(status: &BalanceStatus) -> wire::BalanceStatus {
         Some(BalanceEnd::Reached) => "every datanode is within the threshold",
         Some(BalanceEnd::Stopped) => "stopped",
         Some(BalanceEnd::NothingFits) => {
-            "no movable block is small enough for the remaining imbalance"
+            "no movable block is small enough for the remaining imbalance; blocks that copies share stay in place"
         }
     };
     wire::BalanceStatus {

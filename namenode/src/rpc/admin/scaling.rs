@@ -146,7 +146,8 @@ impl NodeAdmin {
                 "they are all on one host, which would have every replica".to_owned(),
             ));
         }
-        let used = self.sum_of_nodes(&leaving, |node| node.load.used);
+        let used =
+            self.sum_of_nodes(&leaving, |node| node.load.used.saturating_add(node.load.shared));
         let available = self.sum_of_nodes(&homes, |node| node.load.available);
         if used > available {
             return Err(refuse(format!(

@@ -11,6 +11,7 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::limits::is_unsupported_version;
 use doldam_proto::limits::{
     BLOCK_BYTES_MAX, DATA_DIRECTORIES_MAX, GROUP_BYTES, RECOVERY_ORDERS_FROM, REPORT_BUCKETS,
+    SHARED_BLOCKS_MAX, SHARED_LISTS_MAX,
 };
 use doldam_proto::migrate;
 use doldam_proto::wire::replica_event::Kind;
@@ -35,6 +36,7 @@ pub(in crate::rpc) struct Report {
     pub(in crate::rpc) buckets: Option<BTreeMap<u32, Fingerprint>>,
     pub(in crate::rpc) listings: Vec<(u32, Vec<ReplicaId>)>,
     pub(in crate::rpc) recovered: Vec<RecoveryReport>,
+    pub(in crate::rpc) shared: Vec<wire::SharedBlocks>,
 }
 
 /// Refuses the registration of a datanode that is too old. If only its heartbeats were refused, it would keep
@@ -102,7 +104,18 @@ pub(in crate::rpc) fn check(
         buckets: message.buckets_answered.then_some(buckets),
         listings,
         recovered: recovery,
+        shared: shared_blocks(message.shared_blocks)?,
     })
+}
+
+fn shared_blocks(lists: Vec<wire::SharedBlocks>) -> Result<Vec<wire::SharedBlocks>, BadMessage> {
+    let is_valid = |list: &wire::SharedBlocks| {
+        list.block_ids.len() <= SHARED_BLOCKS_MAX && list.block_ids.is_sorted()
+    };
+    if lists.len() > SHARED_LISTS_MAX || !lists.iter().all(is_valid) {
+        return Err(BadMessage::new("shared_blocks", "too long or not sorted"));
+    }
+    Ok(lists)
 }
 
 /// Returns how many milliseconds the datanode's clock is ahead of the namenode's. Returns 0 if the heartbeat has no
@@ -138,6 +151,7 @@ fn load(
         }
         load.capacity = load.capacity.saturating_add(volume.capacity);
         load.used = load.used.saturating_add(volume.used);
+        load.shared = load.shared.saturating_add(volume.shared);
         load.available = load.available.saturating_add(volume.available);
         load.scrub_oldest_secs = load.scrub_oldest_secs.max(volume.scrub_oldest_secs);
         load.volumes.push(volume);

@@ -180,6 +180,7 @@ impl Link {
         let registered = shared.cluster_state.heartbeat(node, session, report.load);
         registered.map_err(|_| FsError::NotRegistered { node: node.0 })?;
         shared.cluster_state.note_delays(node, &delays);
+        shared.cluster_state.note_shared(node, report.shared);
         shared.disk_orders.deliver(node, disk_results);
         shared.restore_guard.inherited_stripes.listed(node, &report.listings);
         let message = NodeMessage {

@@ -35,6 +35,11 @@ fn knows_whether_it_still_has_its_name(disk: &dyn Disk, folder: &Path) {
     assert!(file.is_at(&path).expect("looks") && !file.is_shared().expect("counts"));
     disk.hard_link(&path, &folder.join("named again")).expect("links");
     assert!(file.is_shared().expect("counts"));
+    disk.open(&folder.join("not linked"), OpenMode::CreateNew).expect("creates");
+    let entries = disk.list(folder).expect("lists");
+    let link_id = |name| entries.iter().find(|entry| entry.name == name).expect("exists").link_id;
+    assert!(link_id("named").is_some() && link_id("named") == link_id("named again"));
+    assert_ne!(link_id("named"), link_id("not linked"));
     disk.remove_file(&path).expect("removes");
     assert!(!file.is_at(&path).expect("looks"));
     disk.open(&path, OpenMode::CreateNew).expect("creates another");

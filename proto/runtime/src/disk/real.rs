@@ -111,6 +111,7 @@ impl Disk for RealDisk {
                 name,
                 is_dir: metadata.is_dir(),
                 bytes: if metadata.is_file() { metadata.len() } else { 0 },
+                link_id: (metadata.is_file() && metadata.nlink() > 1).then(|| metadata.ino()),
             });
         }
         entries.sort_unstable();

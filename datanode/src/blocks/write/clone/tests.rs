@@ -48,11 +48,19 @@ fn a_clone_of_a_full_block_shares_its_file_and_survives_deletion_of_the_original
     assert_eq!((made.length, made.durable), (content.len() as u64, true));
     assert_eq!(made.digest, tree_of(0, &content).1);
     assert_eq!(names(&fixture, copy(), content.len()), 2);
+    let usage = |fixture: &Fixture| {
+        let inventory = &fixture.store.map.lock().inventory;
+        let shared = inventory.shared().blocks_from(original().block).count();
+        (inventory.stored_bytes(fixture.store.disks.volumes()[0].index()), shared)
+    };
+    assert_eq!(usage(&fixture), (made.length, 2));
     let fixture = restarted(fixture);
+    assert_eq!(usage(&fixture), (made.length, 2), "start-up finds the links");
     for key in [original(), copy()] {
         fixture.store.replicas.verify(key, None).unwrap();
     }
     fixture.store.replicas.drop_replica(original()).unwrap();
+    assert_eq!(usage(&fixture), (made.length, 0));
     fixture.store.replicas.verify(copy(), None).unwrap();
     assert!(read(&fixture.store, copy(), content.len()) == content);
 }

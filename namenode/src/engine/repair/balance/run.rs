@@ -235,9 +235,21 @@ impl Mover<'_> {
         let blocks =
             view::blocks_of_node(turn.around.tables, from, cursor.after, SLICE_BLOCKS.get())?;
         let mut is_stopped = false;
+        let mut has_shared = false;
         let moves_before = self.moves.len();
         for id in &blocks {
-            if self.is_busy(turn, *id) {
+            let shared = match turn.around.cluster.shared_replicas(*id, [from]) {
+                Ok(shared) => shared,
+                Err(questions) => {
+                    turn.scheduler.ask(turn.now, questions);
+                    is_stopped = true;
+                    break;
+                }
+            };
+            if shared > 0 {
+                // The move would free nothing on the source, and take new space on the target.
+                has_shared = true;
+            } else if self.is_busy(turn, *id) {
                 self.run.is_inconclusive = true;
             } else if let Some(block) = movable(*id, self.run.is_automatic, turn.around)? {
                 match self.try_move(turn, &block, giver) {
@@ -255,7 +267,8 @@ impl Mover<'_> {
             cursor.after = Some(*id);
         }
         let is_at_end = blocks.len() < SLICE_BLOCKS.get() && !is_stopped;
-        let has_found = is_stopped || self.moves.len() > moves_before;
+        // Shared blocks are cheap to pass, and any number of them may precede the movable ones.
+        let has_found = is_stopped || has_shared || self.moves.len() > moves_before;
         cursor.fruitless_batches = if has_found { 0 } else { cursor.fruitless_batches + 1 };
         let gives_up = self.run.is_automatic && cursor.fruitless_batches >= FRUITLESS_BATCHES_MAX;
         if gives_up || (is_at_end && !cursor.has_moved) {

@@ -62,6 +62,28 @@ fn balancing_fills_a_new_empty_node_without_losing_replicas() {
 }
 
 #[test]
+fn replicas_that_share_their_disk_space_stay_while_the_others_move() {
+    let (mut world, blocks) = with_an_empty_node(60);
+    world.shared.extend(&blocks[..40]);
+    world.beat_all();
+    start(&mut world, TWO_PERCENT, 0);
+    let status = run_for(&mut world, &blocks, 200);
+    assert_eq!(status.ended, Some(BalanceEnd::Reached), "{status:?}");
+    assert!(blocks[..40].iter().all(|block| world.good(*block) == [1, 2, 3].into()));
+    assert!((14..=16).contains(&world.replicas_on(4)), "{status:?}");
+}
+
+#[test]
+fn balancing_ends_if_only_shared_replicas_are_left() {
+    let (mut world, blocks) = with_an_empty_node(20);
+    world.shared.extend(&blocks);
+    world.beat_all();
+    start(&mut world, 1, 0);
+    assert_eq!(run_for(&mut world, &blocks, 200).ended, Some(BalanceEnd::NothingFits));
+    assert_eq!(world.replicas_on(4), 0);
+}
+
+#[test]
 fn balancing_does_not_finish_while_a_node_is_unresponsive_but_not_dead() {
     for silent in [1, 4] {
         let (mut world, blocks) = with_an_empty_node(40);
