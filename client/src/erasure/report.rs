@@ -36,7 +36,7 @@ pub struct ErasureReport {
     pub last_failure: Option<String>,
     /// Up to ten policies under which the cluster cannot convert files.
     pub blocked: Vec<ErasurePolicy>,
-    /// Whether stripes are not converted back, because their replicas would fill the cluster.
+    /// Whether files are not converted to or from erasure coding, because that would fill the cluster.
     pub lacks_space: bool,
 }
 

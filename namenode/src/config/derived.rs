@@ -56,6 +56,8 @@ impl NamenodeConfig {
             balance_bytes_per_sec: balance_rate.map_or(0, |rate| rate.0),
             balance_bytes_per_node: self.auto_balance_bytes_per_node.0,
             conversions_max: self.erasure_conversions_max,
+            // A writer allocates one block ahead.
+            client_bytes: 2 * self.default_block_bytes.0,
         }
     }
 

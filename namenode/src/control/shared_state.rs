@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
 use doldam_proto::id::{BlockId, ClusterId, Epoch, InodeId, NodeId};
-use doldam_proto::wire::{ClusterCondition, PeerDelay};
+use doldam_proto::wire::{ClusterCondition, Order, PeerDelay, SharedBlocks};
 use doldam_runtime::clock::{Clock, Uptime};
 use doldam_runtime::limit::Limit;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
@@ -22,6 +22,7 @@ use super::leases::Leases;
 use super::links::Links;
 use super::repair_queries::{RepairQueries, RepairQuery, RepairView};
 use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
+use crate::engine::cluster::sharing::ASK_AGAIN_AFTER;
 use crate::engine::cluster::{
     Cluster, Load, Mode, NodeIdentity, NotRegistered, Session, Transition,
 };
@@ -78,6 +79,8 @@ pub(crate) struct ClusterState {
     has_transitions: Notify,
     /// Wakes the writes that wait for datanodes.
     changed: Notify,
+    /// Wakes the calls that wait for a list of shared replicas.
+    has_shared_lists: Notify,
     leases: Mutex<Leases>,
     doubtful: Mutex<RepairChecks>,
     repair: Mutex<PlannerStats>,
@@ -121,6 +124,7 @@ impl ClusterState {
             transitions: Mutex::default(),
             has_transitions: Notify::new(),
             changed: Notify::new(),
+            has_shared_lists: Notify::new(),
             leases: Mutex::new(leases),
             doubtful: Mutex::default(),
             repair: Mutex::default(),
@@ -253,9 +257,32 @@ impl ClusterState {
     }
 
     /// Records which replicas of a datanode share their disk space.
-    pub(crate) fn note_shared(&self, node: NodeId, lists: Vec<doldam_proto::wire::SharedBlocks>) {
+    pub(crate) fn note_shared(&self, node: NodeId, lists: Vec<SharedBlocks>) {
         if !lists.is_empty() {
             self.cluster.write().note_shared(self.now(), node, lists);
+            self.has_shared_lists.notify_waiters();
+        }
+    }
+
+    /// Returns how many replicas of `block` on `nodes` share their disk space. It waits for their datanodes to respond,
+    /// or to become suspect, so the caller must set a timeout.
+    pub(crate) async fn shared_replicas(&self, block: BlockId, nodes: &[NodeId]) -> u64 {
+        let mut ask_at = Uptime::ZERO;
+        loop {
+            let response = self.has_shared_lists.notified();
+            let known = self.cluster().shared_replicas(block, nodes.iter().copied());
+            match known {
+                Ok(shared) => return shared,
+                Err(questions) if self.now() >= ask_at => {
+                    ask_at = self.now() + ASK_AGAIN_AFTER;
+                    for question in questions {
+                        let order = Order { kind: Some(question.command()), ..Order::default() };
+                        self.links.send(question.node, vec![order]);
+                    }
+                }
+                Err(_) => {}
+            }
+            _ = tokio::time::timeout(ASK_AGAIN_AFTER, response).await;
         }
     }
 

@@ -238,7 +238,7 @@ pub struct RepairStats {
     pub disputed: usize,
     /// The number of stripes whose parity was discarded after a failure, since the planner started.
     pub failed_conversions: u64,
-    /// Whether stripes are not converted back, because that would fill the cluster.
+    /// Whether files are not converted in either direction, because that would fill the cluster.
     pub lacks_space: bool,
     /// Whether the count of misplaced stripes is complete.
     pub has_checked_placement: bool,

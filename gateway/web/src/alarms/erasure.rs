@@ -22,12 +22,11 @@ pub(super) fn all(report: &ErasureReport) -> Vec<Alarm> {
         alarm(Severity::Warning, what, next_step)
     });
     let full = report.lacks_space.then(|| {
-        let what =
-            "erasure-coded files are not converted back: their replicas would fill the cluster";
+        let what = "files are not converted to or from erasure coding: that would fill the cluster";
         alarm(
             Severity::Warning,
             what.to_owned(),
-            "free or add space, or set the former policy again",
+            "free or add space, or set the former policy again; `doldam ec status` shows the files",
         )
     });
     let blocked = report.blocked.iter().filter_map(|policy| {

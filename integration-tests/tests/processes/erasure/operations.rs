@@ -21,6 +21,24 @@ fn json(cluster: &Cluster, line: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn copies_count_once_and_stay_replicated_while_they_share_their_space() {
+    let cluster = Cluster::start_as(layout(4)).await;
+    let (client, content) = (cluster.client().await, bytes(1, 2 * BLOCK));
+    client.mkdir("/cold", true).await.unwrap();
+    client.write("/cold/f", &content).await.unwrap();
+    client.copy("/cold/f", "/copy", CopyOptions::default()).await.unwrap();
+    let once = || async { (client.report().await.ok()?.used == 6 * BLOCK as u64).then_some(()) };
+    cluster.until("the shared bytes count once", once).await;
+    convert(&cluster, "rs-2-2", "/cold");
+    expect(&cluster, "ec status /cold", 0, &["stripes     0", "a server-side copy shares"]);
+
+    client.delete("/copy", false).await.unwrap();
+    let converted =
+        || async { erasure_of(&client, "/cold/f").await.filter(|it| it.coded_bytes > 0) };
+    cluster.until("the file is converted", converted).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_conversion_frees_the_space_that_the_commands_report_and_can_be_undone() {
     let cluster = Cluster::start_as(layout(6)).await;
     let (client, content) = (cluster.client().await, bytes(1, 8 * BLOCK + 1000));

@@ -23,6 +23,8 @@ pub struct Automation {
     pub balance_bytes_per_node: u64,
     /// The number of concurrent stripe conversions up to which their limit grows with the cluster.
     pub conversions_max: usize,
+    /// The free space on a datanode that conversions and the balancer leave to clients.
+    pub client_bytes: u64,
 }
 
 impl Cluster {

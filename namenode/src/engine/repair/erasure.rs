@@ -5,6 +5,7 @@
 //! - [`repair`] chooses where a member goes, and the sources from which a lost one is rebuilt.
 //! - [`scan`] walks the directories with a policy, and [`examine`] finds the blocks to convert in either direction.
 //! - [`convert`] takes each stripe through its states, and [`jobs`] has datanodes compute and check its parity.
+//! - [`room`] keeps free space for clients while stripes are made.
 //! - [`dissolve`] converts stripes back, a few at a time and only while there is space.
 //! - [`inherited`] judges the stripes that an earlier leader left unsealed.
 //!
@@ -24,6 +25,7 @@ pub mod homes;
 pub(crate) mod inherited;
 mod jobs;
 pub(super) mod repair;
+pub(crate) mod room;
 mod scan;
 
 use std::time::Duration;
@@ -111,7 +113,7 @@ impl ErasureCoding {
         }
     }
 
-    /// Returns whether stripes are not converted back, because that would fill the cluster.
+    /// Returns whether files are not converted in either direction, because that would fill the cluster.
     pub(super) fn lacks_space(&self) -> bool {
         self.conversions.lacks_space.holds() || self.file_scan.lacks_space.holds()
     }

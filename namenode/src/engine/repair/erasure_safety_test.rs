@@ -14,9 +14,9 @@ use doldam_proto::wire::{
 use super::erasure::inherited::{Reported, Verdict, judge};
 use super::erasure_test::{converted, derivations};
 use super::policy::pause::PauseLimits;
-use super::test_world::{LIMITS, LIVENESS, World, drops};
+use super::test_world::{BLOCK_BYTES, LIMITS, LIVENESS, World, drops};
 use super::{OrderEnd, RepairLimits};
-use crate::engine::cluster::{Cluster, Mode};
+use crate::engine::cluster::{Automation, Cluster, Mode};
 use crate::engine::namespace::erasure::tests::step;
 use crate::engine::namespace::testing::world::{commit, complete, create_command, created, delete};
 use crate::engine::namespace::view::{ReservedIdRanges, Stripe};
@@ -253,6 +253,53 @@ fn converting_back_stops_short_of_filling_the_cluster_and_says_so() {
     (1..=4).for_each(|node| world.set_room(node, 100 * SHORT));
     world.run(OrderEnd::Done);
     assert_eq!((world.good(block).len(), world.planner.stats().lacks_space), (3, false));
+}
+
+#[test]
+fn files_that_share_their_replicas_are_converted_only_when_that_ends() {
+    let mut world = World::new(&["/a"; 5]);
+    let [shared, copy, other] = ["/f", "/copy", "/other"].map(|path| world.cold_file(path));
+    world.shared.extend([shared, copy].iter().flat_map(|first| [*first, BlockId(first.0 + 1)]));
+    world.run(OrderEnd::Done);
+    world.homes(other);
+    assert!(world.block(shared).stripe.is_none() && world.block(copy).stripe.is_none());
+
+    world.shared.clear();
+    world.run(OrderEnd::Done);
+    assert_eq!([shared, copy].map(|block| world.homes(block).len()), [4, 4]);
+}
+
+#[test]
+fn conversions_take_half_of_the_space_that_clients_do_not_need() {
+    const CLIENTS: u64 = 100 * BLOCK_BYTES;
+    let mut world = World::new(&["/a"; 5]);
+    world.automate(Automation { client_bytes: CLIENTS, ..Automation::default() });
+    let blocks = ["/f", "/g", "/h"].map(|path| world.cold_file(path));
+    (1..=5).for_each(|node| world.set_room(node, CLIENTS + 3 * BLOCK_BYTES));
+    assert_eq!(derivations(&world.run(OrderEnd::Done)), []);
+    assert!(world.planner.stats().lacks_space);
+
+    (1..=5).for_each(|node| world.set_room(node, CLIENTS + 5 * BLOCK_BYTES));
+    for _ in 0..300 {
+        world.advance_to(world.now + Duration::from_millis(30));
+        let actions = world.poll();
+        world.obey(&actions, OrderEnd::Done);
+        assert!(meta::counters(&world.tables).unwrap().encoding_stripes <= 1);
+    }
+    assert_eq!(blocks.map(|block| world.homes(block).len()), [4; 3]);
+    assert!(!world.planner.stats().lacks_space);
+}
+
+#[test]
+fn a_change_of_the_scheme_keeps_the_stripes_that_it_could_not_make_again() {
+    let mut world = World::new(&["/a"; 5]);
+    let block = world.short_file("/f");
+    world.run(OrderEnd::Done);
+    world.automate(Automation { client_bytes: 100 * SHORT, ..Automation::default() });
+    (1..=5).for_each(|node| world.set_room(node, 100 * SHORT));
+    world.set_scheme(Some(Scheme::Rs32));
+    world.run(OrderEnd::Done);
+    assert_eq!((world.homes(block).len(), world.planner.stats().lacks_space), (4, true));
 }
 
 #[test]

@@ -47,6 +47,9 @@ impl Reports {
         if status.is_dir() {
             return Err(FsError::IsADirectory { path: path.to_string() });
         }
+        if let Some(survey) = &mut survey {
+            survey.find_shared(&self.cluster_state, &blocks).await;
+        }
         let mut explained = {
             let cluster = self.cluster_state.cluster();
             if let Some(survey) = &mut survey {
@@ -70,7 +73,7 @@ impl Reports {
             status,
             blocks: explained,
             rule,
-            erasure: survey.map(FileSurvey::finish),
+            erasure: survey.map(|survey| survey.finish(&self.cluster_state)),
         })
     }
 

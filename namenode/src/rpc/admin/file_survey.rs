@@ -1,6 +1,8 @@
 //! Sums up how much of one file is erasure-coded, for `fsck` and `explain`.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use doldam_proto::id::InodeId;
 use doldam_proto::path::FsPath;
@@ -9,6 +11,7 @@ use doldam_runtime::Seams;
 
 use crate::control::shared_state::ClusterState;
 use crate::engine::cluster::Cluster;
+use crate::engine::cluster::capacity::Reserved;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::erasure::policy::{Exemption, Goal};
 use crate::engine::namespace::erasure::shape::Shape;
@@ -22,10 +25,15 @@ use crate::engine::repair::erasure::dissolve::{
 };
 use crate::engine::repair::erasure::homes::misplacement;
 use crate::engine::repair::erasure::located_member;
+use crate::engine::repair::erasure::room::{NO_ROOM, Room};
 use crate::engine::tables::Tables;
 
 /// The maximum number of stripes listed for one file. Further stripes are only counted.
 const STRIPES_LISTED_MAX: usize = 2000;
+/// How long the datanodes may take to list the shared replicas of a batch of blocks. The rest then counts as due.
+const SHARING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Why a file that shares its replicas is not converted.
+const SHARED: &str = "a server-side copy shares its disk space, so a stripe would add to it";
 
 /// Sums up how one file is stored, from its blocks in order.
 pub(super) struct FileSurvey {
@@ -34,9 +42,15 @@ pub(super) struct FileSurvey {
     due: Option<Shape>,
     /// The replicated blocks since the last one in a stripe.
     run: Range<u64>,
+    /// The bytes of the shared replicas of replicated blocks, by the block's offset.
+    shared: BTreeMap<u64, u64>,
+    /// Whether blocks stay replicated because of those.
+    is_shared: bool,
+    /// What the file's first new stripe needs.
+    room: Option<Room>,
     /// The file's replication factor; 0 in a snapshot, where nothing is converted.
     replication: u32,
-    /// Whether the repair planner has found no space to convert stripes back.
+    /// Whether the repair planner has found no space for a conversion.
     lacks_space: bool,
     gate: RestoreGate,
     /// The last stripe that was added, and whether it is misplaced.
@@ -60,6 +74,9 @@ impl FileSurvey {
             goal: Goal::Keep,
             due: None,
             run: 0..0,
+            shared: BTreeMap::new(),
+            is_shared: false,
+            room: None,
             replication: 0,
             lacks_space: cluster_state.repair().lacks_space,
             gate: RestoreGate::of(tables)?,
@@ -88,6 +105,20 @@ impl FileSurvey {
             }
         }
         Ok(Some(survey))
+    }
+
+    /// Finds out which replicas of the next `blocks` are shared, if that decides about their conversion.
+    pub(super) async fn find_shared(&mut self, cluster_state: &ClusterState, blocks: &[Block]) {
+        if self.due.is_none() {
+            return;
+        }
+        let find = async {
+            for block in blocks.iter().filter(|block| block.stripe.is_none()) {
+                let shared = cluster_state.shared_replicas(block.id, &block.good).await;
+                self.shared.extend((shared > 0).then_some((block.offset, shared * block.length)));
+            }
+        };
+        _ = tokio::time::timeout(SHARING_TIMEOUT, find).await;
     }
 
     /// Adds the next block, and returns whether its stripe is misplaced. That stripe is listed if `lists` says so,
@@ -121,6 +152,9 @@ impl FileSurvey {
         {
             self.summary.is_blocked = true;
             NO_SPACE.clone_into(&mut self.summary.why_replicated);
+        }
+        if let Some(shape) = self.due.filter(|_| kept_free.is_some() && !stripe.must_dissolve) {
+            self.room.get_or_insert(Room::to_recode(shape.scheme, stripe.layout.length));
         }
         let is_degraded = stripe.is_protected() && !is_whole(cluster, stripe);
         let misplacement = misplacement(cluster, stripe);
@@ -167,8 +201,15 @@ impl FileSurvey {
 
     fn end_run(&mut self) {
         let mut run = std::mem::take(&mut self.run);
-        while let Some(layout) = self.due.and_then(|shape| shape.next_stripe(run.clone())) {
-            self.summary.pending_bytes += layout.length;
+        let Some(shape) = self.due else { return };
+        while let Some(layout) = shape.next_stripe(run.clone()) {
+            let shared = self.shared.range(run.start..run.start + layout.length);
+            if shape.enlarges(&layout, shared.map(|(_, bytes)| bytes).sum()) {
+                self.is_shared = true;
+            } else {
+                self.summary.pending_bytes += layout.length;
+                self.room.get_or_insert(Room::to_encode(shape.scheme, &layout));
+            }
             run.start += layout.length;
             self.note_gate();
         }
@@ -182,13 +223,20 @@ impl FileSurvey {
         }
     }
 
-    pub(super) fn finish(mut self) -> wire::FileErasure {
+    pub(super) fn finish(mut self, cluster_state: &ClusterState) -> wire::FileErasure {
         self.end_run();
+        let is_full = |room: Room| !room.is_free(&cluster_state.cluster(), &Reserved::default());
+        if self.lacks_space && !self.summary.is_blocked && self.room.is_some_and(is_full) {
+            self.summary.is_blocked = true;
+            NO_ROOM.clone_into(&mut self.summary.why_replicated);
+        }
         // A converted file is not waiting for the cluster, even if no new file could be converted now.
         if self.due.is_some() && self.summary.pending_bytes == 0 {
             self.summary.why_replicated.clear();
             self.summary.is_blocked = false;
-            if self.summary.coded_bytes == 0 {
+            if self.is_shared {
+                SHARED.clone_into(&mut self.summary.why_replicated);
+            } else if self.summary.coded_bytes == 0 {
                 "parity would take as much space as its replicas"
                     .clone_into(&mut self.summary.why_replicated);
             }

@@ -288,6 +288,9 @@ impl Walk {
             let blocks = read.await?;
             let is_full = blocks.len() == BLOCKS_PER_LOCK.get();
             first = blocks.last().filter(|_| is_full).map(|block| block.index + 1);
+            if let Some(survey) = &mut survey {
+                survey.find_shared(&self.fsck.cluster_state, &blocks).await;
+            }
             let stuck = self.fsck.cluster_state.stuck_files.lock().get(&inode).cloned();
             let cluster = self.fsck.cluster_state.cluster();
             for block in blocks {
@@ -300,7 +303,10 @@ impl Walk {
                 }
             }
         }
-        Ok(wire::FsckFile { erasure: survey.map(FileSurvey::finish), ..file })
+        Ok(wire::FsckFile {
+            erasure: survey.map(|survey| survey.finish(&self.fsck.cluster_state)),
+            ..file
+        })
     }
 
     /// Adds a block. If its lease recovery is `stuck`, that knows better which datanodes have it.

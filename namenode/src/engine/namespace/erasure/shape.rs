@@ -64,6 +64,13 @@ impl Shape {
         (layout.fits(scheme) && !is_small_end && saves()).then_some(layout)
     }
 
+    /// Whether a stripe would take more space than the replicas of its blocks free. Of those, `shared_bytes` would
+    /// remain for other files.
+    pub(crate) fn enlarges(&self, layout: &Layout, shared_bytes: u64) -> bool {
+        let parity = layout.member_bytes * self.scheme.parity_blocks() as u64;
+        shared_bytes > 0 && layout.length + parity + shared_bytes > layout.length * self.replication
+    }
+
     /// Whether the next stripe for `run` stays the same, however many replicated blocks follow.
     pub(crate) fn is_decided(&self, run: &Range<u64>) -> bool {
         let stripes = if self.splits() { 1 } else { 2 };
@@ -106,6 +113,16 @@ mod tests {
                 assert!(split <= 1 || shift == 30, "{length} in blocks of 2^{shift}");
             }
         }
+    }
+
+    #[test]
+    fn a_stripe_enlarges_a_file_that_shares_more_than_one_of_three_replicas() {
+        let (length, block_bytes) = (6 * MIB, MIB);
+        let file = FileRecord { length, block_bytes, replication: 3, ..FileRecord::default() };
+        let shape = Shape::new(Scheme::Rs63, &file);
+        let layout = shape.next_stripe(0..length).unwrap();
+        let enlarges = [0, 1, 2, 3].map(|shared| shape.enlarges(&layout, shared * length));
+        assert_eq!(enlarges, [false, false, true, true]);
     }
 
     #[test]

@@ -305,7 +305,8 @@ impl Mover<'_> {
         let may_be_home = home_test(turn.scheduler.tasks(), block, cluster);
         let has_space = |node: &Node| {
             let available = node.load.available;
-            available.saturating_sub(around.reserved.on(node.identity.id, available)) >= bytes
+            let reserved = around.reserved.on(node.identity.id, available);
+            available.saturating_sub(reserved + cluster.automation().client_bytes) >= bytes
         };
         let found = self.rotation.taker(|Side { node: to, bytes: deficit }| {
             let fits = deficit >= bytes

@@ -45,6 +45,8 @@ const ACTIVE_FOR: Duration = Duration::from_secs(2);
 pub(in crate::engine::repair) struct Conversions {
     /// The number of proposals without a result that begin a stripe.
     pub(super) beginning: usize,
+    /// The most [room](super::room) that a stripe has needed since all were last sealed.
+    pub(super) largest_bytes: u64,
     /// The stripes with a proposal that has no result yet.
     pub(super) proposed: BTreeSet<InodeId>,
     /// No conversion begins before this time.

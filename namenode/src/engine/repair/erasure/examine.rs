@@ -1,10 +1,13 @@
 //! Examines the blocks of one file, and proposes the changes that its erasure coding policy asks for.
 //!
+//! Blocks stay replicated while so many of their replicas are [shared](crate::engine::cluster::sharing) that a stripe
+//! would take more space than it frees.
+//!
 //! A stripe that must be made again is dissolved only if the cluster can make the new one, and only just before that.
 //! So a change of the scheme needs space for a few stripes, and not for the replicas of all files.
 
 use doldam_proto::erasure::{DATA_BLOCKS_MAX, Layout, Scheme};
-use doldam_proto::id::{InodeId, NodeId};
+use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::wire::erasure_command::Change as Step;
 use doldam_proto::wire::{
     BeginStripe, BlockRecord, CountersRecord, SetStripeRules, StripeRecord, StripeState,
@@ -15,7 +18,9 @@ use super::convert::{Conversions, is_sure};
 use super::dissolve::{Attempt, KEPT_FREE, kept_free_to_recode};
 use super::homes::{may_be_home, rule_to_seal};
 use super::jobs::has_room_for_job;
+use super::room::Room;
 use super::scan::BATCH;
+use crate::engine::cluster::Node;
 use crate::engine::namespace::erasure::policy::{Exemption, Goal};
 use crate::engine::namespace::erasure::shape::Shape;
 use crate::engine::namespace::view;
@@ -51,7 +56,7 @@ pub(super) struct Progress {
     pub(super) is_unfinished: bool,
     /// Whether no datanode could take a new stripe.
     pub(super) has_failed: bool,
-    /// Whether a stripe was not dissolved for lack of space.
+    /// Whether a stripe was not made or dissolved for lack of space.
     pub(super) lacks_space: bool,
     /// The wall-clock time at which the current file must be examined again, even if it does not change.
     pub(super) again_ms: Option<u64>,
@@ -85,7 +90,7 @@ impl Plan {
     }
 }
 
-/// What becomes of a stripe that the walk has reached.
+/// What becomes of a stripe that the walk has reached, or could begin.
 #[derive(PartialEq)]
 enum Fate {
     /// The walk passes it.
@@ -141,11 +146,10 @@ impl Round<'_, '_> {
                 continue;
             };
             progress.again_ms = Some(0);
-            if !self.may_begin(shape.scheme) {
+            let held = &run[..layout.length.div_ceil(plan.block_bytes) as usize];
+            if self.convert(shape, plan.is_strict, &layout, held, progress) == Fate::Awaited {
                 return Ok(Examined::Waits(*index));
             }
-            let held = &run[..layout.length.div_ceil(plan.block_bytes) as usize];
-            progress.has_failed |= !self.begin(shape.scheme, plan.is_strict, &layout, held);
             at += held.len();
         }
         Ok(match batch.last().filter(|_| batch.len() == BATCH) {
@@ -176,6 +180,55 @@ impl Round<'_, '_> {
             None => due.is_none().then_some(0),
         });
         Ok(Some(Plan { goal, due, is_strict, block_bytes: file.block_bytes, again_ms }))
+    }
+
+    /// Begins a stripe for the blocks `held`, if it saves space and the cluster has room for it.
+    fn convert(
+        &mut self,
+        shape: Shape,
+        is_strict: bool,
+        layout: &Layout,
+        held: &[&BlockRecord],
+        progress: &mut Progress,
+    ) -> Fate {
+        let Some(shared_bytes) = self.shared_bytes(held) else { return Fate::Awaited };
+        if shape.enlarges(layout, shared_bytes) {
+            return Fate::Passed;
+        }
+        if !self.may_begin(shape.scheme) {
+            return Fate::Awaited;
+        }
+        let PlannerContext { cluster, reserved, .. } = *self.turn.around;
+        let alone = Room::to_encode(shape.scheme, layout);
+        if !alone.is_free(cluster, reserved) {
+            progress.lacks_space = true;
+            return Fate::Passed;
+        }
+        let others = self.unsealed();
+        let largest = if others == 0 { 0 } else { self.conversions.largest_bytes };
+        let room = alone.besides(others, largest);
+        if !room.is_free(cluster, reserved) {
+            return Fate::Awaited;
+        }
+        self.conversions.largest_bytes = largest.max(alone.bytes);
+        progress.has_failed |= !self.begin(shape.scheme, is_strict, layout, held, room);
+        Fate::Passed
+    }
+
+    /// Returns the bytes of the shared replicas of `blocks`, or `None` while their datanodes are being asked.
+    fn shared_bytes(&mut self, blocks: &[&BlockRecord]) -> Option<u64> {
+        let mut bytes = 0;
+        for block in blocks {
+            let nodes = block.replicas.iter().copied().map(NodeId);
+            match self.turn.around.cluster.shared_replicas(BlockId(block.block_id), nodes) {
+                Ok(shared) => bytes += shared * block.length,
+                Err(questions) => {
+                    self.turn.scheduler.ask(self.turn.now, questions);
+                    return None;
+                }
+            }
+        }
+        Some(bytes)
     }
 
     fn may_begin(&self, scheme: Scheme) -> bool {
@@ -226,6 +279,15 @@ impl Round<'_, '_> {
         let Some(stripe) = view::stripe(self.turn.around.tables, id)? else {
             return Ok(Fate::Passed);
         };
+        if let Some(shape) = new {
+            let PlannerContext { cluster, reserved, .. } = *self.turn.around;
+            let alone = Room::to_recode(shape.scheme, stripe.layout.length);
+            let is_free = alone.is_free(cluster, reserved);
+            if !alone.besides(self.changing(), alone.bytes).is_free(cluster, reserved) {
+                progress.lacks_space |= !is_free;
+                return Ok(awaited_if(is_free));
+            }
+        }
         let attempt = self.conversions.try_to_dissolve(self.turn, &stripe, percent)?;
         progress.lacks_space |= attempt == Attempt::NoSpace;
         Ok(awaited_if(attempt == Attempt::Busy || (attempt == Attempt::Begun && new.is_some())))
@@ -260,6 +322,7 @@ impl Round<'_, '_> {
         is_strict: bool,
         layout: &Layout,
         held: &[&BlockRecord],
+        room: Room,
     ) -> bool {
         assert!(layout.fits(scheme), "{scheme} cannot have {layout:?}");
         let PlannerContext { cluster, reserved, .. } = *self.turn.around;
@@ -276,11 +339,12 @@ impl Round<'_, '_> {
         }
         let width = layout.data_blocks() + scheme.parity_blocks();
         let homes = rule_to_seal(cluster, scheme, width, is_strict).arrange(&replicas);
-        let pieces = if layout.is_split { layout.length } else { 0 };
-        let bytes = pieces + scheme.parity_blocks() as u64 * layout.parity_length();
+        let bytes = Room::to_encode(scheme, layout).bytes;
         let request = PlacementRequest { replicas: 1, bytes, ..Default::default() };
         let suitable = |nodes: Vec<_>| {
-            let mut candidates = explain::candidates(nodes.into_iter(), reserved, &request);
+            let roomy =
+                nodes.into_iter().filter(|node: &&Node| room.is_free_on(node, cluster, reserved));
+            let mut candidates = explain::candidates(roomy, reserved, &request);
             candidates.retain(|candidate| homes.admit(candidate.node));
             candidates
         };

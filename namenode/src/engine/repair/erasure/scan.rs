@@ -69,7 +69,7 @@ pub(in crate::engine::repair) struct FileScan {
     in_flight: usize,
     /// Whether the last round ended only because its budget was used up.
     pub(crate) has_more: bool,
-    /// Whether a stripe was not dissolved for lack of space.
+    /// Whether a stripe was not made or dissolved for lack of space.
     pub(super) lacks_space: Finding,
 }
 

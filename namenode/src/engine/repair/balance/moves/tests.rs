@@ -74,6 +74,15 @@ fn replicas_that_share_their_disk_space_stay_while_the_others_move() {
 }
 
 #[test]
+fn a_target_keeps_free_space_for_clients() {
+    let (mut world, blocks) = with_an_empty_node(40);
+    world.automate(Automation { client_bytes: 100 * LENGTH, ..Automation::default() });
+    start(&mut world, TWO_PERCENT, 0);
+    assert_eq!(run_for(&mut world, &blocks, 200).ended, Some(BalanceEnd::NothingFits));
+    assert_eq!(world.replicas_on(4), 0);
+}
+
+#[test]
 fn balancing_ends_if_only_shared_replicas_are_left() {
     let (mut world, blocks) = with_an_empty_node(20);
     world.shared.extend(&blocks);
