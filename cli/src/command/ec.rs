@@ -217,20 +217,24 @@ async fn change_all(
             None => client.unset_erasure_policy(&path).await,
         };
         match result {
-            Ok(()) => changed.push(path),
+            Ok(()) => changed.push((path, Vec::new())),
             Err(error) => outcomes.fail(session, &CommandError::cluster(ACTION, &path)(error)),
         }
     }
     let deadline = args.wait_max.map(|max| session.now() + max);
-    for path in changed {
-        let waited = async {
-            if args.wait {
-                status::wait(session, client, &path, deadline).await?;
-            }
-            record_of(client, &path).await
+    if args.wait {
+        let wait = async |changed: &mut (FsPath, Vec<String>)| {
+            let (path, notes) = changed;
+            status::wait(session, client, path, notes, deadline).await
         };
-        let waited = waited.await;
-        if let Some(record) = outcomes.take(session, waited)? {
+        status::wait_for_all(&mut changed, wait, |error| outcomes.fail(session, &error)).await;
+    }
+    for (path, notes) in changed {
+        for note in notes {
+            session.messages.note(&note);
+        }
+        let record = record_of(client, &path).await;
+        if let Some(record) = outcomes.take(session, record)? {
             warn_if_blocked(session, &record);
             if args.wait {
                 session.output.record(&record)?;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
-use doldam_client::{Client, FsckBlock};
+use doldam_client::{BlockHealth, Client, FsckBlock};
 use doldam_proto::limits::REPLICATION_MAX;
 use futures::StreamExt;
 use serde::Serialize;
@@ -128,7 +128,7 @@ async fn set(
 }
 
 /// Waits for all changed files to reach the replication factor. The files are listed again, because there may be too
-/// many to keep in memory.
+/// many to keep in memory. A file can lose a replica while another is awaited, so only a pass without a wait succeeds.
 async fn wait_for_all(
     session: &Session,
     client: &Client,
@@ -137,34 +137,49 @@ async fn wait_for_all(
 ) -> Result<(), CommandError> {
     let deadline = session.now() + args.wait_max;
     let mut failovers = Failovers::detect(client).await;
-    let found = walk_all(client, expand(client, "wait for", &args.paths), args.recursive);
-    let mut found = pin!(skip_reported_errors(found));
-    while let Some(RemoteEntry { path, status }) = outcomes.next(session, &mut found).await {
-        // Skip files with another replication factor: either changing them failed, which was reported, or they were
-        // created since.
-        if !status.is_dir() && !status.is_link() && status.replication == args.replication {
-            let waited = loop {
+    loop {
+        let failed = outcomes.tally().failed();
+        let mut has_waited = false;
+        let mut ready = 0;
+        let found = walk_all(client, expand(client, "wait for", &args.paths), args.recursive);
+        let mut found = pin!(skip_reported_errors(found));
+        while let Some(RemoteEntry { path, status }) = outcomes.next(session, &mut found).await {
+            // Skip files with another replication factor: either changing them failed, which was reported, or they
+            // were created since.
+            if status.is_dir() || status.is_link() || status.replication != args.replication {
+                continue;
+            }
+            loop {
                 match wait(session, client, path.as_str(), args, deadline).await {
                     Err(error) if failovers.should_restart(&error) => {
+                        has_waited = true;
                         failovers.wait_for_datanodes(session, client).await;
                     }
-                    waited => break waited,
+                    Err(error) => break outcomes.fail(session, &error),
+                    Ok(waited) => {
+                        has_waited |= waited;
+                        ready += 1;
+                        break;
+                    }
                 }
-            };
-            outcomes.take(session, waited)?;
+            }
+        }
+        if !has_waited || outcomes.tally().failed() > failed {
+            return (0..ready).try_for_each(|_| outcomes.take(session, Ok(())).map(drop));
         }
     }
-    Ok(())
 }
 
-/// Waits until every block of the file at `path` has exactly the requested number of live replicas.
+/// Waits until every block of the file at `path` has exactly the requested number of live replicas. Returns whether
+/// that was not the case at first.
 async fn wait(
     session: &Session,
     client: &Client,
     path: &str,
     args: &SetrepArgs,
     deadline: Duration,
-) -> Result<(), CommandError> {
+) -> Result<bool, CommandError> {
+    let mut has_waited = false;
     loop {
         let (mut blocks, mut ready) = (0, 0);
         let mut files = client.fsck_with_placement(path, false);
@@ -181,12 +196,17 @@ async fn wait(
                 block.live == args.replication
                     || kept.iter().any(|stripe| stripe.protects(block.id))
             };
-            blocks += file.blocks.len();
+            blocks += file.block_count as usize;
+            // Of the blocks beyond the limit of the listing, only the file's health is known.
+            if file.health == BlockHealth::Healthy {
+                ready += (file.block_count as usize).saturating_sub(file.blocks.len());
+            }
             ready += file.blocks.iter().filter(is_ready).count();
         }
         if ready == blocks {
-            return Ok(());
+            return Ok(has_waited);
         }
+        has_waited = true;
         if session.now() >= deadline {
             return Err(CommandError::Unmet {
                 what: format!(

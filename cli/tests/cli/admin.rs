@@ -142,6 +142,27 @@ fn a_datanode_is_decommissioned_recommissioned_and_put_into_maintenance() {
 }
 
 #[test]
+fn waiting_for_several_datanodes_fails_if_one_is_needed_again_before_the_last_is_ready() {
+    let cluster = Cluster::with_datanodes(2);
+    cluster.run_with(&["put", "--replication", "1", "-", "/a"], b"a").ok();
+    let datanodes = || cluster.line("--json admin report").ok().json()[0]["datanodes"].clone();
+    let holds_first = until(|| {
+        let replicas = [0, 1].map(|at| datanodes()[at]["replicas"] == 1);
+        replicas.contains(&true).then_some(replicas[0])
+    });
+    let (empty, holder) = if holds_first { ("2", "1") } else { ("1", "2") };
+    std::thread::scope(|scope| {
+        // The file has nowhere to go until the empty datanode is back in service.
+        let waiting =
+            scope.spawn(|| cluster.run(&["admin", "decommission", "--force", "-w", empty, holder]));
+        until(|| [0, 1].iter().all(|at| datanodes()[at]["mode"] == "draining").then_some(()));
+        cluster.run(&["admin", "recommission", empty]).ok();
+        let failed = waiting.join().unwrap().expect(4);
+        failed.says(&[&format!("datanode {empty} ("), "state changed while waiting: in service"]);
+    });
+}
+
+#[test]
 fn a_refused_datanode_operation_gives_a_hint_and_other_datanodes_are_processed() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");

@@ -145,6 +145,22 @@ fn an_interrupted_command_reports_how_many_paths_it_changed() {
 }
 
 #[test]
+fn setrep_fails_if_a_file_falls_short_while_it_waits_for_another() {
+    let cluster = Cluster::with_datanodes(1);
+    cluster.store("/a", "");
+    cluster.store("/b", "b");
+    // One datanode cannot hold two replicas, so only an empty file is ready.
+    let mut command = cluster.command();
+    command.args(["-v", "setrep", "-w", "--wait-max", "3s", "2", "/a", "/b"]).env("NO_COLOR", "1");
+    let mut terminal = Terminal::start(command);
+    terminal.see("/b: replication 2 (was 1)");
+    cluster.run_with(&["append", "-", "/a"], b"a").ok();
+    cluster.run(&["truncate", "0", "/b"]).ok();
+    let shown = terminal.finish().expect(4);
+    assert!(shown.text().contains("0 of 1 blocks have exactly 2"), "{}", shown.text());
+}
+
+#[test]
 fn setrep_changes_replication_and_fsck_reports_under_replicated_blocks() {
     let cluster = Cluster::start();
     cluster.run_with(&["put", "--replication", "1", "-", "/a"], b"a").ok();

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use doldam_client::{Client, ClusterStatus, DatanodeReport, NodeId, NodeMode, NodeState};
+use doldam_client::{Client, ClusterStatus, DatanodeReport, NodeMode, NodeState};
 use doldam_proto::node::normal_rack;
 use serde::Serialize;
 
@@ -104,7 +104,7 @@ impl NodesOrRackArgs {
 /// Options for waiting.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WaitArgs {
-    /// Wait until the datanodes can be stopped safely.
+    /// Wait until all the datanodes can be stopped safely together.
     #[arg(long, short = 'w')]
     pub(crate) wait: bool,
 
@@ -169,61 +169,87 @@ where
             Err(error) => outcomes.fail(session, &error),
         }
     }
-    let wait = wait.filter(|wait| wait.wait);
-    let deadline = wait.and_then(|wait| wait.wait_max).map(|max| session.now() + max);
-    for report in changed {
-        let waited = match wait {
-            Some(_) => wait_for(session, client, report, deadline).await,
-            None => Ok(report),
-        };
-        if let Some(report) = outcomes.take(session, waited)? {
+    let results = match wait.filter(|wait| wait.wait) {
+        Some(wait) => {
+            let deadline = wait.wait_max.map(|max| session.now() + max);
+            wait_for(session, client, &changed, deadline).await?
+        }
+        None => changed.into_iter().map(Ok).collect(),
+    };
+    for result in results {
+        if let Some(report) = outcomes.take(session, result)? {
             session.output.record(&NodeRecord(report))?;
         }
     }
     Ok(outcomes.exit_code())
 }
 
-/// Waits until the datanode can be stopped safely.
+/// Waits until one cluster report shows that all `nodes` can be stopped safely, because one that was safe may be needed
+/// again. Returns a result for each. One whose admin state changes has failed, and is no longer waited for.
 pub(super) async fn wait_for(
     session: &Session,
     client: &Client,
-    mut report: DatanodeReport,
+    nodes: &[DatanodeReport],
     deadline: Option<Duration>,
-) -> Result<DatanodeReport, CommandError> {
-    let id = report.node.id;
-    let mode = report.mode;
+) -> Result<Vec<Result<DatanodeReport, CommandError>>, CommandError> {
     let started = session.now();
     let mut told_at = started;
-    while !report.safe_to_stop {
-        let name = report.node.to_string();
-        if report.mode != mode {
-            return Err(CommandError::Unmet {
-                what: format!("{name}: state changed while waiting: {}", progress(&report)),
-                next_step: "another administrator changed its state, or its maintenance period ended; see `doldam \
-                    admin report`".to_owned(),
-            });
+    let mut results: Vec<_> = nodes.iter().cloned().map(Ok).collect();
+    loop {
+        let report = client.report().await;
+        let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
+        for result in &mut results {
+            if let Ok(before) = result {
+                *result = find_unchanged(before, &report.datanodes);
+            }
         }
+        let Some(pending) = results.iter().flatten().find(|node| !node.safe_to_stop) else {
+            return Ok(results);
+        };
         if deadline.is_some_and(|deadline| session.now() >= deadline) {
-            let waited = human_seconds((session.now().saturating_sub(started)).as_secs_f64());
-            return Err(CommandError::Unmet {
-                what: format!("{name}: {} after {waited}{}", progress(&report), cause(session, client, &report).await?),
+            break;
+        }
+        if session.now().saturating_sub(told_at) >= PROGRESS_INTERVAL {
+            told_at = session.now();
+            let cause = cause(session, client, pending).await?;
+            session.messages.note(&format!("{}: {}{cause}", pending.node, progress(pending)));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let waited = human_seconds(session.now().saturating_sub(started).as_secs_f64());
+    for result in &mut results {
+        if let Some(late) = result.as_ref().ok().filter(|node| !node.safe_to_stop) {
+            let cause = cause(session, client, late).await?;
+            *result = Err(CommandError::Unmet {
+                what: format!("{}: {} after {waited}{cause}", late.node, progress(late)),
                 next_step:
                     "the operation continues in the background; `doldam admin repair` shows what it is waiting for"
                         .to_owned(),
             });
         }
-        if session.now().saturating_sub(told_at) >= PROGRESS_INTERVAL {
-            told_at = session.now();
-            session.messages.note(&format!(
-                "{name}: {}{}",
-                progress(&report),
-                cause(session, client, &report).await?
-            ));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        report = look(session, client, id).await?;
     }
-    Ok(report)
+    Ok(results)
+}
+
+/// Returns the report among `current` of the datanode that `before` describes, unless its admin state has changed.
+fn find_unchanged(
+    before: &DatanodeReport,
+    current: &[DatanodeReport],
+) -> Result<DatanodeReport, CommandError> {
+    let id = before.node.id;
+    match current.iter().find(|report| report.node.id == id) {
+        Some(report) if report.mode == before.mode => Ok(report.clone()),
+        Some(report) => Err(CommandError::Unmet {
+            what: format!("{}: state changed while waiting: {}", report.node, progress(report)),
+            next_step: "another administrator changed its state, or its maintenance period ended; see `doldam \
+                admin report`".to_owned(),
+        }),
+        None => Err(CommandError::Unmet {
+            what: format!("datanode {id} is no longer in the cluster"),
+            next_step: "check that this is the same namenode, and see `doldam admin report`"
+                .to_owned(),
+        }),
+    }
 }
 
 pub(super) async fn status(
@@ -251,20 +277,4 @@ async fn cause(
     Ok(block.iter().fold(open, |open, it| {
         format!("{open}; cannot replicate {}: {} ({})", it.path, it.why, blockers::hint(&it.path))
     }))
-}
-
-async fn look(
-    session: &Session,
-    client: &Client,
-    id: NodeId,
-) -> Result<DatanodeReport, CommandError> {
-    let report = client.report().await;
-    let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
-    report.datanodes.into_iter().find(|node| node.node.id == id).ok_or_else(|| {
-        CommandError::Unmet {
-            what: format!("datanode {id} is no longer in the cluster"),
-            next_step: "check that this is the same namenode, and see `doldam admin report`"
-                .to_owned(),
-        }
-    })
 }

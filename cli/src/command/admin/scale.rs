@@ -143,7 +143,9 @@ async fn scale(
         if !args.forget {
             // One that registered during the request is still in service, and needs the next request.
             if pending.mode == NodeMode::Draining {
-                wait_for(session, client, pending.clone(), deadline).await?;
+                let waited =
+                    wait_for(session, client, std::slice::from_ref(pending), deadline).await?;
+                waited.into_iter().try_for_each(|result| result.map(drop))?;
             }
         } else if deadline.is_some_and(|deadline| session.now() >= deadline) {
             return Ok(total);

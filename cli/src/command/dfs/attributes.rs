@@ -49,6 +49,7 @@ pub(super) async fn setrep(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     }
     // To wait for the changed files, list them again: there may be too many to keep in memory.
     let mut found = paths.walk(true);
+    let mut waited = 0;
     while let Some(item) = found.next().await {
         let item = match item {
             // The first pass has already reported these failures.
@@ -58,7 +59,17 @@ pub(super) async fn setrep(shell: &mut Shell<'_>, call: &Call) -> Outcome {
         let operands = vec![typed.into(), item.path.as_str().into()];
         if item.status.replication == count && shell.native(&["setrep", "-w"], operands).await? {
             shell.print(&format!("Waiting for {} ... done", item.shown))?;
+            waited += 1;
         }
+    }
+    if waited > 1 && !shell.has_failed() {
+        // An earlier file may have lost a replica meanwhile.
+        let mut operands = vec![typed.into()];
+        let mut found = paths.walk(false);
+        while let Some(item) = found.next().await {
+            operands.push(item?.path.as_str().into());
+        }
+        shell.native(&["setrep", "-R", "-w"], operands).await?;
     }
     Ok(())
 }

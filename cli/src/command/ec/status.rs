@@ -176,13 +176,38 @@ pub(super) async fn run(session: &mut Session, client: &Client, paths: &[String]
     Ok(outcomes.exit_code())
 }
 
-/// Waits until nothing at or below `path` is due to be converted. Fails at once if the cluster cannot begin.
+/// Calls `wait` for each of `paths` in turn, until a whole pass has not had to wait: more work can become due under one
+/// path while another is awaited. A path whose wait fails is removed, and its error is passed to `fail`.
+pub(super) async fn wait_for_all<P, E>(
+    paths: &mut Vec<P>,
+    wait: impl AsyncFn(&mut P) -> Result<bool, E>,
+    mut fail: impl FnMut(E),
+) {
+    let mut has_waited = true;
+    while std::mem::take(&mut has_waited) {
+        let are_several = paths.len() > 1;
+        for mut path in std::mem::take(paths) {
+            match wait(&mut path).await {
+                Ok(waited) => {
+                    has_waited |= waited && are_several;
+                    paths.push(path);
+                }
+                Err(error) => fail(error),
+            }
+        }
+    }
+}
+
+/// Waits until nothing at or below `path` is due to be converted, and returns whether anything was. Fails at once if
+/// the cluster cannot begin. It sets `notes` to the reasons why files stay replicated.
 pub(super) async fn wait(
     session: &Session,
     client: &Client,
     path: &FsPath,
+    notes: &mut Vec<String>,
     deadline: Option<Duration>,
-) -> Result<(), CommandError> {
+) -> Result<bool, CommandError> {
+    let mut has_waited = false;
     let mut failovers = Failovers::detect(client).await;
     let mut obstacle = record_of(client, path).await?.usage.policy.and_then(|it| it.obstacle);
     let mut told_at = session.now();
@@ -190,12 +215,14 @@ pub(super) async fn wait(
         let began = session.now();
         let record = ConversionRecord::of(session, client, path, &mut failovers).await?;
         if record.pending_bytes == 0 {
-            for ReplicatedFiles { files, why, .. } in &record.replicated {
-                let files = counted(*files, "file stays", "files stay");
-                session.messages.note(&format!("{path}: {files} replicated: {why}"));
-            }
-            return Ok(());
+            let note = |replicated: &ReplicatedFiles| {
+                let files = counted(replicated.files, "file stays", "files stay");
+                format!("{path}: {files} replicated: {}", replicated.why)
+            };
+            *notes = record.replicated.iter().map(note).collect();
+            return Ok(has_waited);
         }
+        has_waited = true;
         if let Some(why) = obstacle.take().and(record.obstacle.as_ref()) {
             return Err(CommandError::Unmet {
                 what: format!("files under {path} {}: {why}", stay(record.coded_bytes)),
@@ -223,5 +250,28 @@ pub(super) async fn wait(
             deadline.map_or(pause, |it| pause.min(it.saturating_sub(session.now()))),
         )
         .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn paths_are_checked_again_until_one_pass_has_not_waited() {
+        let script = [("a", Ok(false)), ("b", Ok(true)), ("c", Err("late"))];
+        let again = [("a", Ok(true)), ("b", Ok(false)), ("a", Ok(false)), ("b", Ok(false))];
+        let script = RefCell::new(script.into_iter().chain(again));
+        let wait = async |path: &mut &str| {
+            let (expected, result) = script.borrow_mut().next().unwrap();
+            assert_eq!(*path, expected);
+            result
+        };
+        let mut paths = vec!["a", "b", "c"];
+        let mut errors = Vec::new();
+        wait_for_all(&mut paths, wait, |error| errors.push(error)).await;
+        assert_eq!((paths, errors, script.into_inner().count()), (vec!["a", "b"], vec!["late"], 0));
     }
 }
