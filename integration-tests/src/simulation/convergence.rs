@@ -99,6 +99,7 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     }
     if world.settings.is_mixed {
         Box::pin(mixed::expiry::check(world, &actors[0].1)).await?;
+        Box::pin(mixed::space::check(world, &actors[0].1)).await?;
     }
     // The datanodes of a secured run have no certificates.
     if !world.settings.is_secured {

@@ -10,6 +10,7 @@
 //! - [`erasure`] coding of the files of all clients.
 //! - The `expiry` of a file during its download.
 //! - Lifecycle rules under wrong [`clocks`], and [`restores`] of older and newer backups.
+//! - Server-side copies on nearly full disks, whose [`space`] automatic work must not use up.
 //! - Delegation [`tokens`], if the run is secured.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
 
@@ -23,6 +24,7 @@ mod links;
 mod objects;
 pub mod restores;
 mod rewrites;
+pub mod space;
 pub mod tokens;
 
 use std::cell::{Cell, RefCell};

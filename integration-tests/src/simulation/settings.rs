@@ -31,6 +31,8 @@ const PATTERN_TROUBLE: Duration = Duration::from_secs(12);
 const OUTAGE_TROUBLE: Duration = Duration::from_secs(6);
 /// The longest wait for a dead datanode, in the runs that have one.
 pub(super) const REBOOT_WAIT: Duration = Duration::from_secs(24);
+/// The free space that a datanode leaves on its disk.
+pub(super) const DATANODE_RESERVE_BYTES: u64 = 1 << 20;
 /// How often a datanode verifies all its replicas.
 pub(super) const SCRUB_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -267,7 +269,7 @@ pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConf
         listen: settings.topology.address(index),
         namenodes: settings.addresses_for(index),
         rack: format!("/r{}", settings.topology.place(Domain::Rack, index)),
-        reserve_bytes: ByteSize(1 << 20),
+        reserve_bytes: ByteSize(DATANODE_RESERVE_BYTES),
         // Small enough that packs fill up and are compacted.
         small_log_bytes: ByteSize(256 << 10),
         direct_io_after: settings.direct_io_after,

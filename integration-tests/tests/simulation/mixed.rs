@@ -6,6 +6,7 @@ use doldam_integration_tests::invariant::good_replicas_remain::{REMAIN, VERIFIED
 use doldam_integration_tests::invariant::stripes_protect_data::RIGHT_PARITY;
 use doldam_integration_tests::simulation::hadoop::deferred::SURVIVE;
 use doldam_integration_tests::simulation::limits::Limits;
+use doldam_integration_tests::simulation::mixed::space::{NO_GROWTH, ROOM};
 use doldam_integration_tests::simulation::mixed::{REPLICATION, RESERVATIONS, clocks, restores};
 use doldam_integration_tests::simulation::{Options, run};
 use doldam_integration_tests::test_size;
@@ -106,6 +107,13 @@ fn a_flush_acknowledged_by_only_one_datanode_is_found() {
 fn a_lost_deferred_flush_is_found() {
     assert_missed(Safeguard::CatchUp, &["what is flushed is seen"]);
     assert_missed(Safeguard::HashesOfShortBlocks, &[SURVIVE]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn automatic_work_that_fills_the_disks_is_found() {
+    assert_missed(Safeguard::LeaveShared, &[NO_GROWTH]);
+    assert_missed(Safeguard::RoomForClients, &[ROOM, NO_GROWTH]);
 }
 
 #[test]

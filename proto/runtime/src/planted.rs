@@ -118,6 +118,10 @@ pub enum Safeguard {
     KeepAfterRestore,
     /// Lifecycle rules also measure ages by the namenode's running time.
     AgeByRunningTime,
+    /// The balancer and erasure coding leave the replicas alone that server-side copies share.
+    LeaveShared,
+    /// They also leave free space to clients. Without it, they ignore shared replicas too.
+    RoomForClients,
 }
 
 impl Safeguard {
@@ -153,6 +157,8 @@ impl Safeguard {
         Self::RefuseAfterRestore,
         Self::KeepAfterRestore,
         Self::AgeByRunningTime,
+        Self::LeaveShared,
+        Self::RoomForClients,
     ];
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::limits::SHARED_LISTS_MAX;
 use doldam_proto::wire::{ListShared, SharedBlocks, order};
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::{Cluster, Uptime};
 
@@ -60,6 +61,9 @@ impl Cluster {
         block: BlockId,
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> Result<u64, Vec<Question>> {
+        if is_off(Safeguard::LeaveShared) || is_off(Safeguard::RoomForClients) {
+            return Ok(0);
+        }
         let mut shared = 0;
         let mut questions = Vec::new();
         let holders = nodes.into_iter().filter_map(|id| self.nodes.get(&id));

@@ -4,6 +4,7 @@
 //! take half of the free space beyond what clients need. So a nearly full cluster converts fewer stripes at a time.
 
 use doldam_proto::erasure::{Layout, Scheme};
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use crate::engine::cluster::capacity::{Reserved, ReservedSpace};
 use crate::engine::cluster::{Cluster, Node};
@@ -53,6 +54,6 @@ impl Room {
     pub(super) fn is_free_on(self, node: &Node, cluster: &Cluster, reserved: &Reserved) -> bool {
         let available = node.load.available;
         let kept = reserved.on(node.identity.id, available) + cluster.automation().client_bytes;
-        available.saturating_sub(kept) / 2 >= self.bytes
+        available.saturating_sub(kept) / 2 >= self.bytes || is_off(Safeguard::RoomForClients)
     }
 }
