@@ -179,7 +179,8 @@ mod tests {
     #[tokio::test]
     async fn repair_copies_do_not_count_as_foreground_streams() {
         let node = TestNode::start(1).await;
-        let expected = ExpectedBlock { length: 100, chaining_value: ChainingValue([1; 32]) };
+        let expected =
+            ExpectedBlock { length: 100, chaining_value: ChainingValue([1; 32]), is_shared: false };
         let mut open = Vec::new();
         for (block, repair, foreground) in [(1, Some(expected), 0), (2, None, 1)] {
             let write = write_request(key(block), &[&node], Durability::All);

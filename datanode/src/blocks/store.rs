@@ -11,6 +11,7 @@ use super::sync::deferred::DeferredSyncs;
 use super::volume::Volume;
 use super::write::hashes_file::HandleBudget;
 use super::write::partial_copies::PartialCopies;
+use super::write::relink::SharedArrivals;
 use crate::engine::inventory::Inventory;
 use crate::incremental_block_report::PendingReports;
 
@@ -24,6 +25,7 @@ pub(crate) struct BlockStore {
     pub(crate) deferred_syncs: DeferredSyncs,
     pub(crate) partial_copies: PartialCopies,
     pub(super) hashes_handles: HandleBudget,
+    pub(super) shared_arrivals: SharedArrivals,
 }
 
 impl BlockStore {
@@ -37,6 +39,7 @@ impl BlockStore {
             deferred_syncs: DeferredSyncs::new(&disks, &map, &replicas),
             partial_copies: PartialCopies::default(),
             hashes_handles: HandleBudget::default(),
+            shared_arrivals: SharedArrivals::default(),
             disks,
             map,
             reports,

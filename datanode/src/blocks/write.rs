@@ -12,4 +12,5 @@ pub(crate) mod partial;
 pub(crate) mod partial_copies;
 pub(crate) mod publish;
 pub(crate) mod publish_queue;
+pub(crate) mod relink;
 pub(crate) mod takeover;

@@ -45,6 +45,11 @@ impl SharedFiles {
         }
     }
 
+    /// Returns whether another replica shares the file of `key`.
+    pub(crate) fn contains(&self, key: ReplicaKey) -> bool {
+        self.files.contains_key(&key)
+    }
+
     /// Returns the further bytes that a data directory would need if no replica shared its file.
     pub(crate) fn saved_bytes(&self, volume: VolumeIndex) -> u64 {
         self.saved.get(&volume).copied().unwrap_or(0)

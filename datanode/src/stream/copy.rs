@@ -77,7 +77,9 @@ async fn send_copy(
     };
     let downstream: Vec<NodeAddress> = targets.collect();
     let timeouts = Timeouts::of(&node.config, downstream.len());
-    let expected = ExpectedBlock { length: order.length, chaining_value: order.chaining_value };
+    let is_shared = node.store.map.lock().inventory.shared().contains(key);
+    let expected =
+        ExpectedBlock { length: order.length, chaining_value: order.chaining_value, is_shared };
     let request = WriteBlock {
         id: order.block,
         generation: order.generation,

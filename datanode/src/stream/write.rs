@@ -139,13 +139,18 @@ async fn receive_block(
         length: expected.length,
         value: expected.chaining_value,
     });
-    let BegunWrite { partial, receiver } = match begin(node, &request, here, key, ordered).await {
+    let BegunWrite { mut partial, receiver } = match begin(node, &request, here, key, ordered).await
+    {
         Ok(begun) => begun,
         Err(failure) => {
             report_again_if_stored(node, key, ordered, &failure).await;
             return Err(failure.into());
         }
     };
+    // An append would write into a shared file, unless its block is full.
+    partial.may_share = request
+        .repair
+        .is_some_and(|expected| expected.is_shared && expected.length == request.block_bytes.get());
     let sync = request.durability.syncs_at(request.position);
     let fenced = partial.fenced();
     if ordered.is_some() {
@@ -378,7 +383,11 @@ impl<'a> Incoming<'a> {
             // Use a blocking thread, so that this thread can serve other streams meanwhile.
             let publishing = run_blocking(move || {
                 let (key, store) = (partial.key(), Arc::clone(&partial.store));
-                let durable = partial.publish(receiver.tree(), &digest, sync)?;
+                let durable = if partial.may_share {
+                    partial.publish_shared(receiver.tree(), &digest)?
+                } else {
+                    partial.publish(receiver.tree(), &digest, sync)?
+                };
                 if receiver.is_ordered() {
                     // Report a re-replicated block even if downstream datanodes fail. A client's block is not reported,
                     // because the client commits it.

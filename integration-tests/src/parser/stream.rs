@@ -90,6 +90,7 @@ fn write_request() -> BlockRequest {
         ..Default::default()
     };
     let write = WriteBlock {
+        is_shared: false,
         block_id: 7,
         generation: 1,
         file_offset: 128 << 20,

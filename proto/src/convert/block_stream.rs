@@ -77,6 +77,8 @@ pub struct ExpectedBlock {
     pub length: u64,
     /// The block's hash.
     pub chaining_value: ChainingValue,
+    /// Whether the source shares the replica's file with a server-side copy.
+    pub is_shared: bool,
 }
 
 /// A request to read a byte range of a replica.
@@ -137,7 +139,11 @@ impl TryFrom<wire::WriteBlock> for WriteBlock {
             true if (1..=block_bytes.get()).contains(&write.expected_length) => {
                 let value = value32("expected_chaining_value", &write.expected_chaining_value)?;
                 let chaining_value = ChainingValue(value);
-                Some(ExpectedBlock { length: write.expected_length, chaining_value })
+                Some(ExpectedBlock {
+                    length: write.expected_length,
+                    chaining_value,
+                    is_shared: write.is_shared,
+                })
             }
             true => return Err(BadMessage::new("expected_length", "invalid block length")),
         };
@@ -196,6 +202,7 @@ impl From<WriteBlock> for wire::WriteBlock {
             downstream: write.downstream.into_iter().map(Into::into).collect(),
             position: write.position,
             repair: write.repair.is_some(),
+            is_shared: write.repair.is_some_and(|expected| expected.is_shared),
             writer: write.writer,
             expected_length: write.repair.map_or(0, |expected| expected.length),
             expected_chaining_value: write
@@ -287,7 +294,11 @@ mod tests {
             downstream: vec![NodeAddress { id: NodeId(2), address, rack, state: NodeState::Live }],
             position: 1,
             writer: "put".to_owned(),
-            repair: Some(ExpectedBlock { length: 5, chaining_value: ChainingValue([9; 32]) }),
+            repair: Some(ExpectedBlock {
+                length: 5,
+                chaining_value: ChainingValue([9; 32]),
+                is_shared: true,
+            }),
             resume: None,
         }
     }

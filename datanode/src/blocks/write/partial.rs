@@ -78,6 +78,8 @@ pub(crate) struct PartialReplica {
     pub(crate) spoiled: bool,
     /// Set if the block is copied from a replica with a newer generation stamp, which therefore does not fence it.
     pub(super) is_recreated: bool,
+    /// Set if a re-replicated block may [share](super::relink) the file of an equal one.
+    pub(crate) may_share: bool,
     reservation: Reservation,
     length_max: u64,
     /// The offset at which the preallocated space ends, or `None` if preallocation was never tried.
@@ -184,6 +186,7 @@ impl BlockStore {
             published: false,
             spoiled: false,
             is_recreated: false,
+            may_share: false,
             reservation,
             length_max,
             fenced,

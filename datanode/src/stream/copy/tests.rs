@@ -1,10 +1,11 @@
 //! Tests re-replication between real datanodes.
 
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use doldam_proto::block::BlockBytes;
 use doldam_proto::digest::ChainingValue;
-use doldam_proto::id::Generation;
+use doldam_proto::id::{BlockId, Generation};
 use doldam_runtime::config::ByteSize;
 use tokio::time::Instant;
 
@@ -56,6 +57,35 @@ async fn a_replica_of_any_size_is_copied_to_all_targets_which_report_it() {
         }
         assert!(events(&source).is_empty());
     }
+}
+
+#[tokio::test]
+async fn replicas_that_share_a_file_share_one_on_the_target_unless_it_is_corrupt() {
+    let source = TestNode::start(1).await;
+    let target = TestNode::start(2).await;
+    let block = bytes(MIB);
+    for id in 1..=6 {
+        store_block(&source.store, key(id), &block, true);
+    }
+    for id in 2..=5 {
+        source.store.map.lock().inventory.share(VolumeIndex(0), key(1), key(id));
+    }
+    let path = |id: u64| target.dir.path().join(format!("blocks/{id:02x}/{id:016x}_1_{MIB}.data"));
+    let links_after_copy = async |id, block_bytes: usize| {
+        let block_bytes = BlockBytes::new(block_bytes as u64).unwrap();
+        let order = CopyOrder { block: BlockId(id), block_bytes, ..order(&block, &[&target]) };
+        copy(&source, order).await.unwrap();
+        target.store.replicas.verify(key(id), None).unwrap();
+        std::fs::metadata(path(id)).unwrap().nlink()
+    };
+    assert_eq!(links_after_copy(1, MIB).await, 1);
+    assert_eq!(links_after_copy(2, MIB).await, 2);
+    assert_eq!(target.store.map.used_bytes(VolumeIndex(0)), MIB as u64);
+    assert_eq!(links_after_copy(3, 2 * MIB).await, 1, "it may be appended to");
+    assert_eq!(links_after_copy(6, MIB).await, 1, "it is no copy");
+    std::fs::write(path(2), vec![0; MIB]).unwrap();
+    assert_eq!(links_after_copy(4, MIB).await, 1, "the shared file is corrupt");
+    assert_eq!(links_after_copy(5, MIB).await, 2);
 }
 
 #[tokio::test]

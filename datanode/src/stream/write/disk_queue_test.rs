@@ -62,7 +62,8 @@ async fn the_setting_turns_direct_io_off() {
 async fn a_repair_copy_bypasses_the_cache_from_its_first_byte() {
     let (node, block) = (TestNode::start(1).await, bytes(2 * MIB));
     let chaining_value = tree_of(0, &block).1.chaining_value;
-    let repair = Some(ExpectedBlock { length: block.len() as u64, chaining_value });
+    let repair =
+        Some(ExpectedBlock { length: block.len() as u64, chaining_value, is_shared: false });
     let write = WriteBlock { repair, ..write_request(key(1), &[&node], Durability::All) };
     send_write(&mut node.connect().await, write, &frames(0, &block, MIB)).await.1.unwrap();
     assert_eq!(node.disk.direct_write_bytes(), block.len() as u64);

@@ -360,7 +360,7 @@ async fn a_repair_copy_must_be_as_ordered_and_is_reported() {
     let block = bytes(GROUP + 1);
     let value = tree_of(0, &block).1.chaining_value;
     let repair = |length, chaining_value| WriteBlock {
-        repair: Some(ExpectedBlock { length, chaining_value }),
+        repair: Some(ExpectedBlock { length, chaining_value, is_shared: false }),
         ..write_request(key(1), &[&node], Durability::All)
     };
     let frames = frames(0, &block, MIB);
