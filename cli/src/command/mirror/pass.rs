@@ -235,7 +235,7 @@ impl<'a, S: Site> Mirror<'a, S> {
             Some(earlier) => {
                 self.target
                     .change("", Change::RenameSnapshot(&earlier.name(STARTED), &started))
-                    .await?
+                    .await?;
             }
             None => self.target.change("", Change::CreateSnapshot(&started)).await?,
         }
@@ -276,7 +276,9 @@ impl<'a, S: Site> Mirror<'a, S> {
                 .next();
             match reusable {
                 Some(id) => {
-                    self.target.change("", Change::RenameSnapshot(&id.name(CHECKED), &name)).await?
+                    self.target
+                        .change("", Change::RenameSnapshot(&id.name(CHECKED), &name))
+                        .await?;
                 }
                 None => self.target.change("", Change::CreateSnapshot(&name)).await?,
             }

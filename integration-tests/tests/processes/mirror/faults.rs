@@ -23,11 +23,12 @@ struct Machine {
 }
 
 impl Machine {
-    async fn start() -> Self {
+    async fn start(settings: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = |name| directory.path().join(name);
         let disk = Disk::ext4(path("disk"), path("image"), 512 << 20, LAZY);
         let layout = Layout::new(1)
+            .settings(settings)
             .namenode_dir(disk.path().join("namenode"))
             .datanode_dirs(vec![vec![disk.path().join("datanode")]]);
         Self { site: Box::pin(Site::start(layout)).await, disk, _directory: directory }
@@ -103,7 +104,7 @@ fn random_changes_survive_kills_and_power_failures_in_both_directions() {
             .map_or_else(|_| SystemRandom.next_u64() >> 32, |seed| seed.parse().unwrap());
         eprintln!("DOLDAM_STORM_SEED={seed}");
         let random = SeededRandom::new(seed);
-        let (mut a, mut b) = tokio::join!(Machine::start(), Machine::start());
+        let (mut a, mut b) = tokio::join!(Machine::start(""), Machine::start(""));
         a.site.run(&["mkdir -p /d/a/b /d/b/a"]);
         a.site.catch_up(&b.site, &[]).await;
         for round in 0..test_size(1, 3) {
@@ -139,7 +140,8 @@ fn random_changes_survive_kills_and_power_failures_in_both_directions() {
 #[test]
 fn switching_back_restores_the_flushed_bytes_that_the_first_site_lost() {
     sandbox::run(sandbox::DISKS, || async {
-        let (mut a, b) = tokio::join!(Machine::start(), Machine::start());
+        // A backup would sync the disk, and with it the bytes that are to be lost.
+        let (mut a, b) = tokio::join!(Machine::start("datanode_backups = 0"), Machine::start(""));
         a.site.write("/d/logs/log", 128 << 10).await;
         let mut log = a.site.client.append("/d/logs/log").open().await.unwrap();
         log.write_chunk(&bytes(1, 1000)).await.unwrap();

@@ -15,7 +15,7 @@ fn safe_contents(model: &Model) -> BTreeSet<Vec<u8>> {
         (model.live.borrow(), model.snapshots.borrow(), model.lost.borrow());
     let saved =
         snapshots.iter().filter(|(name, _)| name.starts_with("before-")).map(|(_, tree)| &**tree);
-    let files = saved.chain([&*live]).flat_map(|tree| tree.files());
+    let files = saved.chain([&*live]).flat_map(Tree::files);
     files.filter(|file| !lost.contains(&file.1)).map(|file| file.2.clone()).collect()
 }
 

@@ -91,7 +91,9 @@ proptest! {
         after in prop::collection::vec(op(), 1..25),
     ) {
         let mut world = world();
-        before.into_iter().for_each(|op| step(&mut world, op));
+        for op in before {
+            step(&mut world, op);
+        }
         world.request(1, snapshot("/", NAME)).unwrap();
         let top = format!("/.snapshot/{NAME}");
         let inodes = |world: &World| -> Vec<_> {
@@ -99,7 +101,9 @@ proptest! {
             paths.map(|path| (world.stat(&format!("{top}{path}")).inode, path)).collect()
         };
         let wanted = inodes(&world);
-        after.into_iter().for_each(|op| step(&mut world, op));
+        for op in after {
+            step(&mut world, op);
+        }
         world.collect_all(3);
         for (index, (_, path)) in wanted.iter().enumerate() {
             let relink = command(path, &format!("{top}{path}"), &format!("/aside{index}"), false);
