@@ -116,5 +116,6 @@ async fn a_dry_run_lists_a_pass_with_exclusions_and_an_emptied_source_is_refused
 
     // Without the exclusions, unchanged directories lack entries too.
     expect(&mut a.mirror_to(&b, &[]), 2, "no snapshot in common");
-    a.catch_up(&b, &["--overwrite"]).await;
+    expect(&mut a.mirror_to(&b, &["--overwrite"]), 0, "");
+    assert_eq!(b.tree("/d").await, a.tree("/d").await);
 }
