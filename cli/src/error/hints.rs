@@ -4,6 +4,7 @@ use std::io;
 
 use doldam_client::Cause;
 use doldam_client::{ClientError, ErrorKind, FsError};
+use doldam_proto::error::split_reason;
 
 /// Returns the suggested next step after `command` failed to `action` the cluster `path`.
 pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &ClientError) -> String {
@@ -91,9 +92,13 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
         ("admin", "confirm the restore of", FsError::NotAllowed { .. }) => {
             "start those datanodes, or use `doldam admin forget --force` if they are permanently lost"
         }
-        ("admin", "decommission", FsError::NotAllowed { .. }) => {
+        ("admin", "decommission", FsError::NotAllowed { why, .. })
+            if split_reason(why).1.is_none() =>
+        {
             "add datanodes, lower the replication (`doldam setrep`), or add --force to accept fewer replicas"
         }
+        // The reason names its own next step.
+        ("admin", "decommission", FsError::NotAllowed { .. }) => "see `doldam admin report`",
         _ => return None,
     })
 }

@@ -47,13 +47,22 @@ pub struct Alarm {
 
 /// Returns the alarms about blocks, datanodes, free space and the namenode's disk, the most severe first.
 pub fn alarms(report: &ClusterReport, repair: &RepairReport) -> Vec<Alarm> {
+    general_alarms(report, repair, false)
+}
+
+/// Like [`alarms`], with next steps that allow for an unconfirmed restore.
+fn general_alarms(
+    report: &ClusterReport,
+    repair: &RepairReport,
+    restore_unconfirmed: bool,
+) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut say = |severity, what: String, next_step: &str| {
         alarms.push(Alarm { severity, what, next_step: next_step.to_owned() });
     };
     blocks(report, repair, &mut say);
     datanodes(report, &mut say);
-    room(report, &mut say);
+    room(report, restore_unconfirmed, &mut say);
     namenode_disk(report, &mut say);
     journal(report, &mut say);
     alarms.sort_by_key(|alarm| alarm.severity);
@@ -184,7 +193,11 @@ fn has_offline_storage(report: &ClusterReport) -> bool {
     nodes.any(|node| node.node.state != NodeState::Live || !node.failed_volumes.is_empty())
 }
 
-fn room(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
+fn room(
+    report: &ClusterReport,
+    restore_unconfirmed: bool,
+    say: &mut impl FnMut(Severity, String, &str),
+) {
     let all = report.used.saturating_add(report.available);
     // Without a working disk on a datanode that is online, the free space is unknown. Other alarms name the cause.
     if report.capacity == 0 || report.available > all / LOW_SPACE_DIVISOR {
@@ -193,6 +206,12 @@ fn room(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     let percent = u128::from(report.available) * 100 / u128::from(all).max(1);
     let (space, next_step) = if has_offline_storage(report) {
         ("space that is online", RESTORE_STORAGE)
+    } else if restore_unconfirmed {
+        // Deleting older files frees no space until then.
+        (
+            "cluster's space",
+            "add datanodes or disks, or confirm the restore with `doldam admin confirm-restore`",
+        )
     } else {
         (
             "cluster's space",

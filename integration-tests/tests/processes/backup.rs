@@ -87,6 +87,7 @@ async fn nothing_expires_and_no_older_replica_is_deleted_until_the_restore_is_co
     expect(&cluster, &["admin", "report"], 0, "doldam admin confirm-restore");
     expect(&cluster, &["doctor"], 1, "doldam admin confirm-restore");
     expect(&cluster, &["test", "-e", "/logs/file"], 0, "");
+    expect(&cluster, &["admin", "decommission", "--force", "1"], 2, "doldam admin confirm-restore");
 
     cluster.namenode.kill();
     restore(&mut cluster, &backup).await;

@@ -204,7 +204,8 @@ impl Schedule {
         let metrics = BackupMetrics::default();
         let once =
             Self { directory, interval: Duration::ZERO, keep: SAVED_MAX, driver, seams, metrics };
-        let taken = once.take(0).await;
+        // Until a restore is confirmed, any of the saved backups may be the next one to restore.
+        let taken = once.take(u64::MAX).await;
         if taken.is_err() {
             _ = run_blocking(move || once.directory.discard()).await; // The next attempt also removes it.
         }

@@ -6,6 +6,7 @@ use doldam_client::{
     Client, ClientError, ClusterStatus, DatanodeCounts, FsError, NodeAddress, NodeMode, NodeState,
     ScaleReport,
 };
+use doldam_proto::error::split_reason;
 use serde::Serialize;
 
 use crate::command::admin::leaving::{POLL_INTERVAL, WaitArgs, progress, status, wait_for};
@@ -157,10 +158,16 @@ async fn scale(
 
 fn explain(error: ClientError, is_first_request: bool) -> CommandError {
     match error.refusal() {
-        Some(FsError::NotAllowed { path, why, .. }) if is_first_request => CommandError::request(
-            format!("cannot scale down: {path}: {why}; nothing was changed"),
-            "keep more datanodes, or first start those that are new or offline; see `doldam admin report`",
-        ),
+        Some(FsError::NotAllowed { path, why, .. }) if is_first_request => {
+            let (cause, next_step) = split_reason(why);
+            let next_step = next_step.unwrap_or(
+                "keep more datanodes, or first start those that are new or offline; see `doldam admin report`",
+            );
+            CommandError::request(
+                format!("cannot scale down: {path}: {cause}; nothing was changed"),
+                next_step,
+            )
+        }
         Some(FsError::InvalidArgument { why, .. }) => CommandError::request(
             format!("cannot scale: {why}"),
             "compare the sets and --prefix with the names in `doldam admin report`",

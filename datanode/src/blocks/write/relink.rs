@@ -44,7 +44,7 @@ impl PartialReplica {
         let content = (digest.chaining_value.0, volume);
         let expected = ExpectedReplica { length: tree.length(), value: digest.chaining_value };
         let earlier = store.shared_arrivals.0.lock().get(&content).copied();
-        let linked = earlier.filter(|earlier| {
+        let linked = earlier.filter(|earlier| *earlier != key).filter(|earlier| {
             let linked = self.link_to(*earlier, expected);
             linked.inspect_err(|failure| debug!(%key, %failure, "cannot share a file")).is_ok()
         });

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use doldam_client::{ClusterStatus, NodeMode, NodeState, RefusalCause, RepairReport};
 
-use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, alarms, listed, open_files};
+use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, general_alarms, listed, open_files};
 
 impl Alarm {
-    /// Returns all alarms, the most severe first: those of [`alarms`] and [`for_group`](Self::for_group), and those
-    /// about open files and refused, replaced and decommissioned datanodes.
+    /// Returns all alarms, the most severe first: those of [`alarms`](super::alarms) and
+    /// [`for_group`](Self::for_group), and those about open files and refused, replaced and decommissioned datanodes.
     pub fn for_cluster(status: &ClusterStatus, repair: &RepairReport) -> Vec<Self> {
         let mut found = Self::for_group(&status.group);
         found.extend(status.incomplete.then(|| Self {
@@ -63,7 +63,7 @@ impl Alarm {
             found.push(alarm);
             repair.stuck = 0;
         }
-        let general = alarms(&report, &repair).into_iter();
+        let general = general_alarms(&report, &repair, status.restore_unconfirmed).into_iter();
         found.extend(general.filter(|alarm| !(are_refused && alarm.what == NO_DATANODES)));
         found.extend(replacements(status));
         let retired = report.datanodes.iter().filter(|node| {

@@ -18,6 +18,7 @@ use crate::driver::Driver;
 use crate::engine::cluster::summary::Domains;
 use crate::engine::cluster::{Cluster, Mode, Node};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::restore_gate::RestoreGate;
 use crate::engine::namespace::view::{self, Decision, Stripe};
 use crate::engine::placement::stripe::{Rule, Spread, in_service, narrower_scheme};
 use crate::engine::tables::Tables;
@@ -103,6 +104,8 @@ impl NodeAdmin {
         match mode {
             NodeMode::Unspecified => {}
             NodeMode::Draining => {
+                let subject = describe(&self.cluster_state.cluster(), node);
+                self.check_restore_is_confirmed(&subject)?;
                 let is_draining = self.cluster_state.cluster().mode(node).is_draining();
                 if !request.force && !is_draining {
                     let remaining = Remaining::without(&self.cluster_state.cluster(), node);
@@ -135,6 +138,18 @@ impl NodeAdmin {
         info!(%node, ?mode, "an administrator changed the mode of a datanode");
         self.cluster_state.set_mode(node, mode);
         Ok(())
+    }
+
+    /// Refuses to remove the datanodes that `subject` names until a restore is confirmed. Decommissioning moves only
+    /// the replicas that the restored metadata knows, so it would leave behind those that another backup needs.
+    pub(super) fn check_restore_is_confirmed(&self, subject: &str) -> Result<(), FsError> {
+        let (gate, _) = self.driver.peek(|tables| Ok(RestoreGate::of(tables)?));
+        if !gate?.is_closed() {
+            return Ok(());
+        }
+        let why = "a restore is not confirmed, and datanodes may have the only replicas that another backup needs; \
+                   check the restored files, then run `doldam admin confirm-restore`";
+        Err(FsError::NotAllowed { path: subject.to_owned(), why: why.to_owned(), cause: None })
     }
 
     fn accepts_fewer(&self, node: NodeId) -> bool {

@@ -38,6 +38,9 @@ impl NodeAdmin {
         let _claim = self.admission.claims.lock(node.identity.uuid, &node.identity.address)?;
         let refuse = |why| FsError::NotAllowed { path: address.to_string(), why, cause: None };
         check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
+        if !request.force && !is_forgotten {
+            self.check_restore_is_confirmed(&address.to_string())?;
+        }
         let open = self.reports.open_blocks_on(id, false).await?.count;
         let read = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count));
         let replicas = open + read.await?;

@@ -18,6 +18,8 @@ use crate::rpc::{addresses, check_text};
 
 /// The maximum number of blocks that are checked on all leaving datanodes together, so that the call ends in time.
 const ALL_BLOCKS_CHECKED_MAX: usize = 3 * BLOCKS_CHECKED_MAX;
+/// What a refusal calls the datanodes that leave.
+const SURPLUS: &str = "the surplus datanodes";
 
 impl NodeAdmin {
     /// Brings the admin states in line with the counts, or forgets the datanodes that have left.
@@ -98,6 +100,9 @@ impl NodeAdmin {
             counts.fate(&node.identity.name) == Fate::Leaves
                 && !matches!(node.mode, Mode::Draining { accept_fewer } if accept_fewer || !force)
         });
+        if !to_drain.is_empty() {
+            self.check_restore_is_confirmed(SURPLUS)?;
+        }
         if !force && !to_drain.is_empty() {
             self.check_rest_suffices(counts, &kept).await?;
         }
@@ -184,6 +189,9 @@ impl NodeAdmin {
 
     /// Forgets and returns the datanodes of the sets that have left or were replaced, if they are offline and empty.
     async fn forget_surplus(&self, counts: &Counts<'_>) -> Result<Vec<wire::NodeAddress>, FsError> {
+        if !self.select_nodes(|node| counts.fate(&node.identity.name) == Fate::Leaves).is_empty() {
+            self.check_restore_is_confirmed(SURPLUS)?;
+        }
         let surplus = self.select_nodes(|node| match counts.fate(&node.identity.name) {
             Fate::Leaves => true,
             Fate::Stays => node.replaced_by().is_some(),
@@ -196,7 +204,7 @@ impl NodeAdmin {
             let request = wire::ForgetNodeRequest { node: id.0.to_string(), force: false };
             match self.forget_node(request, KeyRemoval::Delete).await {
                 Ok(response) => forgotten.extend(response.node),
-                // It is connected or has replicas, or the group's upgrade is unfinished.
+                // It is connected or has replicas, or an upgrade or a restore is unfinished.
                 Err(FsError::NotAllowed { .. }) => {}
                 Err(error) => return Err(error),
             }
