@@ -443,10 +443,12 @@ impl Site for ClusterSite {
     }
 
     async fn has_losses(&self) -> Outcome<bool> {
-        let report = Box::pin(self.client.report()).await.map_err(self.failed("check", ""))?;
+        let status =
+            Box::pin(self.client.cluster_status()).await.map_err(self.failed("check", ""))?;
         // The count can lag behind a datanode that has just stopped responding.
-        Ok(report.missing > 0
-            || report.datanodes.iter().any(|it| it.node.state == NodeState::Suspect))
+        Ok(status.report.missing > 0
+            || status.incomplete
+            || status.report.datanodes.iter().any(|it| it.node.state == NodeState::Suspect))
     }
 
     fn lost_files<'a>(&'a self, path: &'a str) -> LocalBoxStream<'a, Outcome<String>> {

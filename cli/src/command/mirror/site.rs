@@ -79,7 +79,7 @@ pub(super) trait Site {
     /// Whether nothing was cut off a file between two of its versions.
     async fn only_grew(&self, old: &str, new: &str) -> Outcome<bool>;
 
-    /// Whether any block of the cluster has no live replica. This costs one call.
+    /// Whether any block of the cluster may have no live replica. This costs one call.
     async fn has_losses(&self) -> Outcome<bool>;
 
     /// Walks `path`, and returns the rest of the path of each file that has a block without a live replica.

@@ -95,7 +95,7 @@ impl<S: Site> Update<'_, S> {
         Err(self.trees.conflict(&[format!(".{} (its directory was removed)", row.path)]))
     }
 
-    async fn is_lost(&self, path: &str) -> Outcome<bool> {
+    pub(super) async fn is_lost(&self, path: &str) -> Outcome<bool> {
         Ok(self.has_losses && self.trees.target.is_lost(path).await?)
     }
 

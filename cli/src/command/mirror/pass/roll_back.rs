@@ -20,7 +20,12 @@ impl<S: Site> Mirror<'_, S> {
         let verified = passes(MIRRORED, &names);
         // A site in a chain also has the snapshots of the passes that it has sent.
         let newest_of = |kind| passes(kind, &names).into_iter().max_by_key(|id| id.time_ms);
-        let pair = unfinished.or(newest_of(CHECKED)).or(newest_of(MIRRORED)).map(|id| id.pair);
+        // The first pass with other exclusions belongs to a new pair, which has no verified snapshot yet.
+        let pair = [unfinished, newest_of(CHECKED), newest_of(MIRRORED)]
+            .into_iter()
+            .flatten()
+            .map(|id| id.pair)
+            .find(|pair| verified.iter().any(|id| id.pair == *pair));
         let Some(newest) = verified.into_iter().rfind(|id| Some(id.pair) == pair) else {
             return Err(CommandError::request(
                 format!("no mirror to {} has finished a pass", self.target.describe("")),

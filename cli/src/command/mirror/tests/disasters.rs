@@ -98,7 +98,18 @@ impl Operator {
                 entries.retain(|_, entry| !is_resized || !target.lost.borrow().contains(&entry.0));
                 entries
             };
-            assert_eq!(readable(&target.live.borrow()), readable(started));
+            // A lost file may keep the readable copy that the pass has made.
+            let mut expected = Tree::clone(started);
+            for (path, inode, _) in target.live.borrow().files() {
+                let lost = target.lost.borrow();
+                if let Some(entry) = expected.entries.get_mut(path)
+                    && lost.contains(&entry.0)
+                    && !lost.contains(&inode)
+                {
+                    entry.0 = inode;
+                }
+            }
+            assert_eq!(readable(&target.live.borrow()), readable(&expected));
             assert_eq!(target.written.get(), written);
             self.note("roll-back");
         }

@@ -2,6 +2,7 @@
 //!
 //! A mirror replaces entries with it, so that their paths are never empty. A deleted inode that a snapshot still keeps
 //! returns too, which needs no space. A directory returns without the entries that garbage collection has unlinked.
+//! An inode that was moved out of the snapshot's directory stays where it is.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
@@ -10,7 +11,9 @@ use doldam_proto::wire::{EntryRelink, InodeRecord, KeptRecord, RenameCommand};
 
 use super::rename::rename;
 use crate::engine::namespace::access::permissions_of;
-use crate::engine::namespace::resolve::{already_exists, lookup, parse, place};
+use crate::engine::namespace::resolve::{
+    AncestorPath, already_exists, ascend, lookup, parse, place,
+};
 use crate::engine::namespace::snapshot::refuse_reserved;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::place::{Place, find};
@@ -38,6 +41,16 @@ pub(super) fn relink(
     let Some(now) = inodes::get(&txn.set, id)? else { return Ok(false) };
     if change.is_unmoved && (now.parent_id, &now.name) != (then.parent_id, &then.name) {
         return Ok(false);
+    }
+    if let Some((top, _)) = from.to_string().split_once("/.snapshot/") {
+        let may_have_left = match ascend(&txn.set, id, &now)? {
+            AncestorPath::Path(at) => !at.starts_with(&format!("{top}/")),
+            AncestorPath::BeyondLimits(_) => true,
+            AncestorPath::Unlinked(_) => false,
+        };
+        if may_have_left {
+            return Ok(false);
+        }
     }
     for ancestor in std::iter::successors(path.parent(), FsPath::parent) {
         if lookup(&txn.set, &ancestor)? == id {

@@ -70,6 +70,18 @@ fn the_replaced_entry_moves_aside_and_conditions_are_checked() {
     assert!(matches!(refused, Err(FsError::SuperuserOnly { .. })), "{refused:?}");
 }
 
+#[test]
+fn an_entry_that_has_left_the_snapshots_directory_stays_where_it_is() {
+    let mut world = world();
+    let file = world.stat("/d/sub/f").inode;
+    assert!(moves(&mut world, command("/d2", "/d/sub", "", false)));
+    assert!(!moves(&mut world, command("/d/sub", &saved("/sub"), "", false)));
+    assert!(!moves(&mut world, command("/d/f", &saved("/sub/f"), "", true)));
+    assert_eq!(world.stat("/d2/f").inode, file);
+    assert!(moves(&mut world, command("/d/aside", "/d2", "", false)));
+    assert!(moves(&mut world, command("/d/sub", &saved("/sub"), "", false)));
+}
+
 /// Returns the paths below `top`, parents first.
 fn paths(world: &World, top: &str) -> Vec<String> {
     let mut found = Vec::new();
