@@ -57,6 +57,8 @@ VECTOR_COPIES = "glibc.cpu.x86_rep_movsb_threshold=0x7fffffff:glibc.cpu.x86_rep_
 
 def built():
     command = "cargo bench -p doldam-integration-tests --no-default-features --bench guard --no-run --message-format json"
+    # Otherwise rustix asks the kernel for the address of the vDSO, which Valgrind has unmapped, and crashes.
+    command += " --features rustix/use-libc-auxv"
     found = subprocess.run(command.split(), check=True, stdout=subprocess.PIPE, text=True).stdout
     messages = [json.loads(line) for line in found.splitlines() if line.startswith("{")]
     return next(m["executable"] for m in messages if m.get("target", {}).get("name") == "guard" and m.get("executable"))
