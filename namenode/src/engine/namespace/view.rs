@@ -340,7 +340,7 @@ fn full_status(
     let record = inodes::require(tables, inode)?;
     let status = status_of(path, inode, &record)?;
     if !status.is_dir() {
-        return Ok(viewer.redact(status, &record));
+        return Ok(viewer.of_file(tables, inode, &record)?.redact(status, &record));
     }
     Ok(with_totals(viewer, status, &record, &totals_records::require(tables, inode)?))
 }
@@ -363,7 +363,7 @@ fn full_statuses(
         let totals = if record.file.is_none() { totals.next() } else { None };
         statuses.push(match totals {
             Some(totals) => with_totals(viewer, status, record, totals),
-            None => viewer.redact(status, record),
+            None => viewer.of_file(tables, id, record)?.redact(status, record),
         });
     }
     Ok((statuses, all_totals))

@@ -7,10 +7,14 @@
 //! caller's groups, the caller may list them all. Otherwise the summary is withheld, and a traversal must compute it.
 
 use doldam_proto::file::FileStatus;
+use doldam_proto::id::InodeId;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::{Caller, DirectoryTotals, InodeRecord};
 
-use super::entry::{allows, permissions_of};
+use super::entry::{Entry, allows, permissions_of};
+use super::moment;
+use crate::engine::namespace::NamespaceError;
+use crate::engine::tables::{StoreError, Tables};
 
 fn hash(name: &str) -> u64 {
     let mut bytes = [0; 8];
@@ -42,6 +46,8 @@ pub(in crate::engine::namespace) struct Viewer<'a> {
     pub(in crate::engine::namespace) caller: Option<&'a Caller>,
     /// Whether the `restricted` fields are valid in the state that is read.
     pub(in crate::engine::namespace) census_done: bool,
+    /// Whether the viewer may not read the file at hand, whatever its permissions say.
+    pub(in crate::engine::namespace) is_shut_out: bool,
 }
 
 impl<'a> Viewer<'a> {
@@ -50,11 +56,29 @@ impl<'a> Viewer<'a> {
         Self {
             caller: Some(caller).filter(|it| it.authenticated && !it.superuser),
             census_done: false,
+            is_shut_out: false,
         }
     }
 
     pub(in crate::engine::namespace) fn may(self, record: &InodeRecord, wanted: &[Access]) -> bool {
-        self.caller.is_none_or(|caller| allows(record, caller, wanted))
+        !self.is_shut_out && self.caller.is_none_or(|caller| allows(record, caller, wanted))
+    }
+
+    /// Returns the viewer of the file `id` in `tables`. At a past moment, its present place and permissions count too.
+    pub(in crate::engine::namespace) fn of_file(
+        self,
+        tables: &dyn Tables,
+        id: InodeId,
+        record: &InodeRecord,
+    ) -> Result<Self, StoreError> {
+        let Some(caller) = self.caller.filter(|_| tables.is_moment()) else { return Ok(self) };
+        let then = Entry { id, record: record.clone() };
+        let is_shut_out = match moment::strictest(tables, caller, then, &String::new) {
+            Ok(entry) => !allows(&entry.record, caller, &[Access::Read]),
+            Err(NamespaceError::Refused(_)) => true,
+            Err(NamespaceError::Store(error)) => return Err(error),
+        };
+        Ok(Self { is_shut_out, ..self })
     }
 
     /// Removes the digest from the `status` of the file `record`, unless the viewer may read the file.

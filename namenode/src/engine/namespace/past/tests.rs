@@ -332,6 +332,12 @@ fn the_trash_does_not_reopen_what_was_moved_to_a_private_directory() {
     let version = at(world.past().stamp, "/d/f");
     assert!(world.may_read("bob", &version));
     world.request(1, rename("/d/f", "/d/private/f", false)).unwrap();
+    let listed = path(version.strip_suffix("/f").unwrap());
+    let has_digest = |name| {
+        let page = view::list_for(&world.tables, &user(name), &listed, "", 0).unwrap();
+        page.entries[0].digest.is_some()
+    };
+    assert_eq!(["ann", "bob"].map(has_digest), [true, false]);
     world.caller = None;
     world.request(1, trash("/d/private/f", false)).unwrap();
     assert!(!world.may_read("bob", &version));

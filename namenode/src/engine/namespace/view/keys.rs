@@ -151,6 +151,7 @@ impl Walk<'_> {
                 open.extend(
                     entry.record.file.as_ref().and_then(|it| it.pending.as_ref()).map(|_| entry.id),
                 );
+                let viewer = viewer.of_file(self.tables, entry.id, &entry.record)?;
                 entries.push(object_status(viewer, key, entry.id, entry.record));
                 continue;
             };
