@@ -197,6 +197,13 @@ groups:
         annotations:
           summary: History has given up earlier versions before their time, because space is short.
           action: Add datanodes. During an incident, keep the rest with `doldam history guarantee`.
+      - alert: DoldamHistoryMissing
+        expr: doldam_namenode_history_missing_blocks > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} blocks of deleted files have no live replica, so these files cannot be restored."
+          action: Bring back offline datanodes and disks. The alert ends when the files expire or are purged.
       - alert: DoldamJournalSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(doldam_namenode_journal_sync_seconds_bucket[5m]))) > 0.1
         for: 10m

@@ -450,12 +450,13 @@ tests:
           - { labels: '{alertname="DoldamCaExpiring", instance="due"}', value: 1 }
           - { labels: '{alertname="DoldamHttpsCertificateExpiring", instance="due"}', value: 1 }
 
-  - name: history is evicted
+  - name: history is evicted, and loses blocks
     interval: 1m
     input_series:
       - { series: 'up{job="doldam-namenode", instance="namenode"}', values: "1+0x100" }
       - { series: 'doldam_namenode_nodes_live{instance="namenode"}', values: "4+0x100" }
       - { series: 'doldam_namenode_history_evicted_entries{instance="namenode"}', values: "5+0x10 9+0x90" }
+      - { series: 'doldam_namenode_history_missing_blocks{instance="namenode"}', values: "2+0x100" }
     promql_expr_test:
       - expr: group by (alertname) (ALERTS)
         eval_time: 5m
@@ -464,3 +465,4 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="DoldamHistoryEvicted"}', value: 1 }
+          - { labels: '{alertname="DoldamHistoryMissing"}', value: 1 }

@@ -182,6 +182,8 @@ pub struct Gauges {
     pub history_bytes: Gauge,
     /// The lasting entries that history has given up before their time.
     pub history_evicted_rows: Gauge,
+    /// The blocks that only history keeps, and that have no live replica.
+    pub history_missing: Gauge,
     pub proposals_waiting: Gauge,
     pub nodes_draining: Gauge,
     pub nodes_in_maintenance: Gauge,
@@ -391,8 +393,13 @@ impl Gauges {
         self.of_cluster().into_iter().chain(self.of_datanodes()).chain(self.of_history())
     }
 
-    fn of_history(&self) -> [(&'static str, &'static str, &Gauge); 2] {
+    fn of_history(&self) -> [(&'static str, &'static str, &Gauge); 3] {
         [
+            (
+                "history_missing_blocks",
+                "Blocks of deleted files in history without a live good replica",
+                &self.history_missing,
+            ),
             ("history_bytes", "Approximate disk space that history keeps", &self.history_bytes),
             (
                 "history_evicted_entries",

@@ -308,6 +308,7 @@ impl PeriodicTasks {
         if let Ok((counts, totals)) = counts {
             set(&gauges.under_replicated, counts.under_replicated);
             set(&gauges.missing, counts.missing);
+            set(&gauges.history_missing, counts.missing_past);
             set(&gauges.corrupt, counts.corrupt);
             set(&gauges.files, totals.files);
             set(&gauges.directories, totals.directories);

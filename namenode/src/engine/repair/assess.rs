@@ -45,10 +45,13 @@ pub struct Assessment {
     pub maintenance_live_min: usize,
     /// The state of the block's stripe, if it has one.
     pub stripe: Option<StripeAssessment>,
+    /// Whether only history keeps the block.
+    pub is_past: bool,
 }
 
 /// A summary of a block's replication, for the repair queue and for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Health {
     /// The number of good replicas on live nodes. For a member of a stripe: as many replicas as would be as safe.
     pub live: usize,
@@ -64,6 +67,8 @@ pub struct Health {
     pub is_misplaced: bool,
     /// Whether the block stands for a stripe whose members are too close together.
     pub counts_misplaced: bool,
+    /// Whether only history keeps the block.
+    pub is_past: bool,
 }
 
 impl Health {
@@ -96,6 +101,7 @@ impl Assessment {
         let mut assessment = Self {
             bytes,
             stripe,
+            is_past: block.is_past,
             ..Self::of_holders(block.wanted, &block.good, &block.bad, cluster)
         };
         let stays = |id| cluster.standing(id).is_live() && !cluster.mode(id).is_maintenance();
@@ -196,7 +202,17 @@ impl Assessment {
         let counts_stripe = self.under_parity().is_some_and(|stripe| stripe.is_first_lost);
         let counts_misplaced = self.stripe.as_ref().is_some_and(|stripe| stripe.counts_misplaced);
         let (bad, is_misplaced) = (self.bad.len(), self.is_misplaced() || counts_misplaced);
-        Health { live, wanted, bad, todo_bytes, counts_stripe, is_misplaced, counts_misplaced }
+        let is_past = self.is_past;
+        Health {
+            live,
+            wanted,
+            bad,
+            todo_bytes,
+            counts_stripe,
+            is_misplaced,
+            counts_misplaced,
+            is_past,
+        }
     }
 
     fn is_misplaced(&self) -> bool {

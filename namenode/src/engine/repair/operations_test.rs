@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, Generation, NodeId};
-use doldam_proto::wire::RemoveReplicaCommand;
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{AgeHistoryCommand, RemoveReplicaCommand};
 
 use super::explain::{Explanation, WaitReason};
 use super::replica_set::deletions::DELETIONS_PENDING_MAX;
@@ -13,6 +13,7 @@ use super::replication::plan::PARKED_FOR;
 use super::test_world::{LENGTH, LIMITS, LIVENESS, World, copies, drops, proposals};
 use super::{Event, OrderEnd};
 use crate::engine::cluster::Mode;
+use crate::engine::namespace::testing::world::delete;
 
 const DRAINING: Mode = Mode::Draining { accept_fewer: false };
 const MAINTENANCE: Mode = Mode::Maintenance { until: Duration::from_hours(1), until_ms: 1 };
@@ -407,4 +408,24 @@ fn no_excess_replica_is_trimmed_while_another_removal_is_pending() {
     world.carry_out(remove(block, 3));
     assert_eq!(proposals(&world.poll()), []);
     assert_eq!(world.good(block), set(&[1, 2]));
+}
+
+#[test]
+fn a_lost_block_in_history_is_counted_apart_and_repaired_when_a_replica_returns() {
+    let mut world = World::new(&["/a"; 4]);
+    world.apply(Change::AgeHistory(AgeHistoryCommand::default()));
+    let block = world.file("/f", 2, &[1]);
+    world.lose(1);
+    let missing = |world: &mut World| {
+        world.poll();
+        let counts = world.planner.stats().counts;
+        (counts.missing, counts.missing_past)
+    };
+    assert_eq!(missing(&mut world), (1, 0));
+    world.apply(delete("/f", false));
+    assert_eq!(missing(&mut world), (0, 1));
+    world.come_back(1);
+    world.confirm(NodeId(1));
+    settle(&mut world);
+    assert_eq!((missing(&mut world), world.good(block).len()), ((0, 0), 2));
 }

@@ -11,6 +11,8 @@ pub struct Counts {
     pub under_replicated: u64,
     /// Blocks without any live good replica.
     pub missing: u64,
+    /// The same for the blocks that only history keeps. They are in no other sum.
+    pub missing_past: u64,
     /// Blocks with a corrupt replica.
     pub corrupt: u64,
     /// Stripes with a member that has no live replica.
@@ -39,6 +41,7 @@ impl Counts {
         Self {
             under_replicated: self.under_replicated + other.under_replicated,
             missing: self.missing + other.missing,
+            missing_past: self.missing_past + other.missing_past,
             corrupt: self.corrupt + other.corrupt,
             degraded_stripes: self.degraded_stripes + other.degraded_stripes,
             misplaced_stripes: self.misplaced_stripes + other.misplaced_stripes,
@@ -58,6 +61,10 @@ impl Tally {
     }
 
     fn change(&mut self, health: Health, apply: fn(u64, u64) -> u64) {
+        if health.is_past && health.is_missing() {
+            self.counts.missing_past = apply(self.counts.missing_past, 1);
+            return;
+        }
         for (sum, amount) in [
             (&mut self.counts.under_replicated, health.is_under_replicated().into()),
             (&mut self.counts.missing, health.is_missing().into()),

@@ -52,7 +52,7 @@ pub struct Block {
     /// Whether the file was deleted or replaced and no snapshot contains it. The block then awaits garbage collection,
     /// and is not worth repairing.
     pub unlinked: bool,
-    /// Whether the file was deleted, and only history keeps it. The block is repaired, but its loss raises no alarm.
+    /// Whether the file was deleted, and only history keeps it. The block is repaired, but its loss is counted apart.
     pub is_past: bool,
     /// Whether a newer generation of the block is being written or recovered.
     pub being_written: bool,

@@ -89,9 +89,6 @@ impl Replication {
         let cluster = turn.around.cluster;
         let assessment = Assessment::of(block, cluster);
         self.cancel_unneeded(turn, block, &assessment);
-        if block.is_past && assessment.health().is_missing() && !assessment.needs_rescue() {
-            return self.forget(id);
-        }
         if maintenance::copies_needed(&assessment) > 0 {
             self.notices.extend(assessment.leaving.iter().copied().map(Notice::StillNeeded));
         }

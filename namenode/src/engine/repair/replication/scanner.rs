@@ -209,9 +209,10 @@ impl Scanner {
         Ok(())
     }
 
-    /// Assesses the queue again if a missing block may have entered history. A deletion names no blocks.
+    /// Assesses the queue again if a missing block may have entered or left history. Those changes name no blocks.
     fn watch_deletions(&mut self, turn: &Turn<'_>, queue: &RepairQueue) -> Result<(), StoreError> {
-        let (missing, (checked, due)) = (queue.tally().counts.missing, self.deletions_checked);
+        let (counts, (checked, due)) = (queue.tally().counts, self.deletions_checked);
+        let missing = counts.missing + counts.missing_past;
         if missing > 0
             && turn.now >= due
             && let Some(past) = meta::counters(turn.around.tables)?.past
