@@ -69,6 +69,8 @@ def test_a_killed_gateway_leaves_the_old_object(group):
 
 def test_a_download_outlives_its_object_and_the_leader(binary, tmp_path):
     options = {"namenodes": 3, "racks": ("/r1", "/r2", "/r3", "/r4"), "secure": True}
+    # History must expire, so that only the download keeps the old object's blocks.
+    options["namenode_settings"] = 'history_keep = "1s"'
     with Cluster(binary, tmp_path, **options) as cluster, Gateway(cluster) as gateway:
         s3 = gateway.client(User.of(cluster, "ann"))
 

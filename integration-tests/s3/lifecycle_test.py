@@ -60,9 +60,11 @@ def test_the_sweep_acts_as_its_user_and_survives_a_failover(binary, tmp_path):
         rules = [rule("old/", Expiration=PAST), rule("young/"), rule("disabled/", Expiration=PAST, Status="Disabled")]
         set_rules(s3, "logs", rules)
         wait_until("the files expire", lambda: not keys_of(s3, "logs", Prefix="old/day-"))
-        trash = {it["path"]: it["trash_path"] for it in cluster.records(*ann.options, "trash", "ls")}
-        assert set(trash) == {f"/logs/{it}" for it in due}
-        assert cluster.run(*ann.options, "cat", trash[f"/logs/{due[0]}"]) == b"data"
+        changes = cluster.records(*ann.options, "history", "ls", "-R", "/logs")
+        expired = {it["path"]: it for it in changes if not it["is_directory"]}
+        assert set(expired) == {f"/logs/{it}" for it in due}
+        assert {(it["change"], it["user"]) for it in expired.values()} == {("deleted", "ann")}
+        assert cluster.run(*ann.options, "cat", expired[f"/logs/{due[0]}"]["version"]) == b"data"
         assert read(s3, "logs", f".snapshot/before/{due[0]}") == b"data"
         wait_until("a warning is logged", lambda: "cannot apply all lifecycle" in cluster.leader().log.read_text())
 
