@@ -63,7 +63,7 @@ def upload_64_files(release: Release, command: str) -> None:
         assert digests == [digests[0]] * 64
         release.sh("doldam cat /load/0 | cmp - load/0")
     finally:
-        release.sh("rm -r load; doldam rm -rf --skip-trash /load")
+        release.sh("rm -r load; doldam rm -rf --skip-trash /load; doldam history purge /load")
     release.wait_until_healthy()
     assert release.uids() == before
 

@@ -43,7 +43,7 @@ def clients_running(release: Release) -> Iterator[None]:
         release.wait_until_healthy()
     release.check_files("loops")
     release.check_files()
-    release.sh("rm -r loops; doldam rm -r --skip-trash /loops")
+    release.sh("rm -r loops; doldam rm -r --skip-trash /loops; doldam history purge /loops")
 
 
 def test_a_new_image_replaces_every_pod_and_fails_no_request(release: Release, binary: Path) -> None:
@@ -91,7 +91,7 @@ def test_scaling_from_six_datanodes_to_three_never_shows_a_missing_block(release
         report = release.wait_until_healthy()
     assert len(report["datanodes"]) == 3, "the removed datanodes are forgotten"
     assert len(release.namespace.get("pvc", "app.kubernetes.io/component=datanode")) == 6
-    release.sh("doldam fsck /; doldam rm -r --skip-trash /scaled")
+    release.sh("doldam fsck /; doldam rm -r --skip-trash /scaled; doldam history purge /scaled")
     release.check_files()
 
 
@@ -104,7 +104,7 @@ def test_a_removed_datanode_returns_on_its_claim_and_a_rollback_decommissions_it
         release.run("helm rollback doldam", timeout=320)
     assert len(release.wait_until_healthy()["datanodes"]) == 3
     release.check_files("single")
-    release.sh("doldam rm -r --skip-trash /single")
+    release.sh("doldam rm -r --skip-trash /single; doldam history purge /single")
 
 
 def test_scaling_to_two_datanodes_is_refused_before_any_pod_stops(release: Release) -> None:
