@@ -1,4 +1,4 @@
-"""Doldam: one namenode and three datanodes, each a process of its own, with their default settings."""
+"""Doldam: one namenode and three datanodes, each a process of its own, with default settings but a short history."""
 
 import json
 import os
@@ -30,7 +30,8 @@ class Doldam(System):
         home, listen = self.home, f"127.0.0.1:{machine.free_port()}"
         machine.make_apart(home)
         config = os.path.join(home, "config.toml")
-        open(config, "w").close()
+        with open(config, "w") as file:
+            file.write(self._settings())
         # Nothing of the caller's own settings.
         kept = {name: value for name, value in os.environ.items() if not name.startswith("DOLDAM_")}
         self.env = {**kept, "DOLDAM_NAMENODE": listen, "DOLDAM_CONFIG": config}
@@ -38,6 +39,11 @@ class Doldam(System):
         for folder in self.data_folders():
             self._serve("datanode", "--dir", folder, "--listen", f"127.0.0.1:{machine.free_port()}")
         machine.wait_until(f"the datanodes of {self.name} are live", self._is_live, pause=0.2)
+
+    def _settings(self) -> str:
+        """Lets history expire, because the rounds wait for the space of deleted files. A baseline may have none."""
+        probe = subprocess.run([self.program, "history", "--help"], capture_output=True, check=False)
+        return '[namenode]\nhistory_keep = "1s"\n' if probe.returncode == 0 else ""
 
     def _serve(self, *role):
         with open(f"{self.home}/servers.log", "ab") as log:

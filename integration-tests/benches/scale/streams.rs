@@ -47,7 +47,9 @@ pub(crate) struct Point {
 pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
     let bytes = if plan.quick { 128 << 20 } else { 1 << 30 };
     let rounds = if plan.quick { 1 } else { ROUNDS };
-    let cluster = Cluster::start_as(Layout::new(3).with_default_settings()).await;
+    // Each round waits until the replicas of its deleted files are gone.
+    let layout = Layout::new(3).with_default_settings().settings("history_keep = \"1s\"");
+    let cluster = Cluster::start_as(layout).await;
     let client = cluster.client().await;
     let bench = Bench { cluster, client, bytes };
     bench.round(1).await?; // Warm-up.
