@@ -5,7 +5,7 @@
 //! [`survey`] finds out whose data it has, and [`restore`] replaces the metadata that all namenodes have lost.
 
 mod admin;
-mod assumption;
+pub(crate) mod assumption;
 mod installed;
 mod invitation;
 mod machine;
@@ -25,6 +25,7 @@ use doldam_runtime::disk::write_private_file;
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
 
+use self::assumption::Assumptions;
 use self::installed::Installed;
 use self::invitation::Invitation;
 use self::machine::Account;
@@ -228,10 +229,19 @@ async fn invite(
     for server in servers {
         tokens.push(create_token(session, *server).await?.expose());
     }
-    let assumed_newest = assumption::current(session).await?;
+    let Assumptions { newest: assumed_newest, all_lost: assumes_all_lost } =
+        Assumptions::current(session).await?;
     let file = format!("{}.join", host.replace(':', "-"));
-    let invitation =
-        Invitation { host, namenodes, tokens, settings, is_member, expires_ms, assumed_newest };
+    let invitation = Invitation {
+        host,
+        namenodes,
+        tokens,
+        settings,
+        is_member,
+        expires_ms,
+        assumed_newest,
+        assumes_all_lost,
+    };
     write_private_file(&*session.seams.disk, Path::new(&file), invitation.expose().as_bytes())
         .map_err(CommandError::local("write", &file))?;
     report(session, &invitation.host, servers, Some(file))

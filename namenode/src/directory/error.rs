@@ -1,6 +1,8 @@
 //! Why a namenode directory cannot be used.
 
+use std::error::Error;
 use std::io;
+use std::iter::successors;
 use std::path::{Path, PathBuf};
 
 use doldam_proto::FsError;
@@ -134,6 +136,24 @@ impl StartError {
             Self::Journal(cause) => cause.is_damage(),
             other => matches!(other, Self::DamagedLog { .. }),
         }
+    }
+
+    /// Whether the error proves that the metadata is missing or damaged. After any other error it may be intact: for
+    /// example, it is in use, is unreadable for now, or belongs to a newer release.
+    pub fn is_loss(&self) -> bool {
+        let mut causes = successors(self.source(), |cause| (*cause).source());
+        let is_absent = |cause: &io::Error| cause.kind() == io::ErrorKind::NotFound;
+        self.is_damage()
+            || causes.any(|cause| cause.downcast_ref().is_some_and(is_absent))
+            || matches!(
+                self,
+                Self::MixedUp { .. }
+                    | Self::Replay { .. }
+                    | Self::Identity {
+                        source: IdentityError::Missing | IdentityError::Damaged { .. },
+                        ..
+                    }
+            )
     }
 
     pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::command::setup::assumption;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::counted;
@@ -48,6 +49,7 @@ pub(crate) async fn run(session: &mut Session, _args: ConfirmRestoreArgs) -> Com
     let discarded = client.discard_unknown().await;
     let what = "confirm the restore of";
     let replicas = discarded.map_err(CommandError::cluster(what, session.cluster_name()))?;
+    assumption::confirmed(session);
     session.output.record(&DiscardedRecord { replicas })?;
     Ok(ExitCode::Done)
 }

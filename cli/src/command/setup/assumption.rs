@@ -1,13 +1,15 @@
-//! Checks that a restore has used the newest backup, if it could not search the other machines.
+//! Checks what a restore has assumed about the other machines, which it cannot search.
 //!
-//! After the loss of the system disks, the other datanodes start only when they join. So `restore` records the backup
-//! that it assumes to be the newest, each invitation carries it, and `join` compares it with its disks. The record
-//! outlasts further restores, because the restored namenode's own backups hide newer ones with the same numbers.
+//! `restore` records its [`Assumptions`], each invitation carries them, and `join` compares them with its disks. After
+//! the loss of the system disks, the other datanodes start only when they join, so they may have a newer backup. That
+//! assumption outlasts further restores, because the restored namenode's own backups hide newer ones with the same
+//! numbers.
 
 use std::fs;
 use std::path::Path;
 
 use doldam_proto::id::ClusterId;
+use serde::{Deserialize, Serialize};
 
 use super::installed::Installed;
 use super::invitation::BackupId;
@@ -20,30 +22,55 @@ use crate::session::Session;
 
 const FILE: &str = "/etc/doldam/setup.assumed";
 
-/// Records `newest`, unless an earlier restore has made an assumption.
-pub(super) fn record(session: &Session, newest: BackupId) -> Result<(), CommandError> {
-    if Path::new(FILE).exists() {
-        return Ok(());
-    }
-    machine::write(session, FILE, &serde_json::json!(newest).to_string(), ROOT, 0o644)
+/// What an unconfirmed restore takes for granted about the other machines.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Assumptions {
+    /// No machine has a newer backup than this.
+    pub(super) newest: Option<BackupId>,
+    /// No machine has intact metadata.
+    pub(super) all_lost: bool,
 }
 
-/// Ends the check.
-pub(super) fn forget() -> Result<(), CommandError> {
-    if !Path::new(FILE).exists() {
-        return Ok(());
+impl Assumptions {
+    /// Reads those of the last restore.
+    pub(super) fn read() -> Result<Self, CommandError> {
+        let Some(text) = machine::read(FILE)? else { return Ok(Self::default()) };
+        serde_json::from_str(&text).map_err(|cause| CommandError::local("read", FILE)(cause.into()))
     }
-    fs::remove_file(FILE).map_err(CommandError::local("delete", FILE))
+
+    /// Returns the recorded ones until the restore is confirmed.
+    pub(super) async fn current(session: &Session) -> Result<Self, CommandError> {
+        if Path::new(FILE).exists() && !is_unconfirmed(session).await? {
+            forget();
+            return Ok(Self::default());
+        }
+        Self::read()
+    }
+
+    pub(super) fn record(&self, session: &Session) -> Result<(), CommandError> {
+        machine::write(session, FILE, &serde_json::json!(self).to_string(), ROOT, 0o644)
+    }
 }
 
-/// Returns the recorded backup until the restore is confirmed.
-pub(super) async fn current(session: &Session) -> Result<Option<BackupId>, CommandError> {
-    let Some(text) = machine::read(FILE)? else { return Ok(None) };
-    if !is_unconfirmed(session).await? {
-        _ = forget(); // A superuser of the cluster need not be root.
-        return Ok(None);
+/// Deletes the record, if this machine has one and the user is root. One that remains only causes further checks.
+fn forget() {
+    _ = fs::remove_file(FILE);
+}
+
+/// Ends the checks if the confirmed restore was made on this machine.
+pub(crate) fn confirmed(session: &Session) {
+    let is_here = |installed: Installed| installed.namenodes == session.settings.namenodes;
+    if Installed::read().ok().flatten().is_some_and(is_here) {
+        forget();
     }
-    serde_json::from_str(&text).map_err(|cause| CommandError::local("read", FILE)(cause.into()))
+}
+
+/// Returns the steps that let a refused machine join.
+pub(super) fn how_to_drop() -> String {
+    format!(
+        "to lose its changes instead, delete {FILE} on the restored machine, and get a new file from `doldam setup \
+         invite`"
+    )
 }
 
 /// Returns whether the namenode waits for `admin confirm-restore`.
@@ -89,7 +116,8 @@ pub(super) fn check(
         ),
         format!(
             "copy {place} to the restored machine, stop every namenode, and pass it to `doldam setup restore \
-             --backup`; to lose its changes instead, delete {FILE} there, and get a new file from `doldam setup invite`"
+             --backup`; {}",
+            how_to_drop()
         ),
     ))
 }

@@ -30,6 +30,9 @@ pub(super) struct Invitation {
     pub(super) expires_ms: u64,
     /// The restored backup, if the datanodes that could have had a newer one were not running.
     pub(super) assumed_newest: Option<BackupId>,
+    /// Whether a backup was restored on the assumption that no namenode has intact metadata.
+    #[serde(default)]
+    pub(super) assumes_all_lost: bool,
 }
 
 /// Identifies a backup on the datanodes.

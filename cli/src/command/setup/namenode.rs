@@ -6,13 +6,17 @@ use std::path::Path;
 
 use doldam_client::security::JoinToken;
 use doldam_namenode::directory::identity;
+use doldam_namenode::verify::verify;
 use doldam_runtime::disk::{Disk, RealDisk, create_dir_durably};
 use doldam_runtime::security::Identity;
+use doldam_runtime::tasks::with_causes;
 
+use super::assumption;
 use super::invitation::Invitation;
 use super::machine::{self, Account};
 use super::plan::{NAMENODE_DIR, Server};
 use super::survey::has_content;
+use crate::command::admin::backup::in_thread;
 use crate::error::CommandError;
 use crate::session::Session;
 
@@ -62,8 +66,33 @@ pub(super) async fn make_way(
             format!("get a new one with `doldam setup invite {}`", invitation.host),
         ));
     }
+    if invitation.assumes_all_lost {
+        let next_step = format!(
+            "to keep it, stop every namenode, and follow \"Recovery after a lost quorum\" in \
+             docs/high-availability.md; {}",
+            assumption::how_to_drop()
+        );
+        check_lost(session, next_step).await?;
+    }
     set_aside(session)?;
     machine::claim_directory(session, NAMENODE_DIR, account)
+}
+
+/// Stops the namenode, and refuses unless its metadata is missing or damaged. It has every change that a backup lacks.
+pub(super) async fn check_lost(session: &Session, next_step: String) -> Result<(), CommandError> {
+    // One that cannot start locks the directory each time that systemd restarts it.
+    machine::stop(Server::Namenode)?;
+    let disk = session.seams.disk.clone();
+    let what = match in_thread(move || verify(&disk, Path::new(NAMENODE_DIR)).map(drop)).await {
+        Ok(()) => {
+            format!("the metadata in {NAMENODE_DIR} is intact, and may be newer than any backup")
+        }
+        Err(error) if error.is_loss() => return Ok(()),
+        Err(error) => {
+            format!("the metadata in {NAMENODE_DIR} may be intact: {}", with_causes(&error))
+        }
+    };
+    Err(CommandError::request(what, next_step))
 }
 
 /// Stops the namenode, and leaves its directory empty or missing.

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use doldam_namenode::backup::verify_with_key;
 use doldam_namenode::member::{Presence, presence};
-use doldam_namenode::verify::verify;
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::KeyringRecord;
 use doldam_runtime::backups::Shelf;
@@ -22,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempPath;
 use tokio::time::sleep;
 
+use super::assumption::Assumptions;
 use super::installed::Installed;
 use super::invitation::BackupId;
 use super::machine::{self, Account, ROOT};
@@ -183,17 +183,13 @@ async fn begin(
         None => survey::cluster_of_disks(&directories)?,
     };
     let backup = obtain(session, &args, plan, &directories, is_all_down).await?;
-    // The operator may have named only some of the namenodes of a group that still serves.
-    let mut others: BTreeSet<String> =
-        backup.holders.iter().map(|holder| address(&host_of(holder), NAMENODE_PORT)).collect();
-    if session.global.config.is_some() {
-        others.extend(session.settings.namenodes.iter().cloned());
-    }
-    others.retain(|other| !plan.namenodes.contains(other));
-    let found = join_all(others.iter().map(|other| probe(session, other))).await;
-    check_stopped(&others.into_iter().zip(found).collect::<Vec<_>>())?;
-    if args.choice.number.is_none() && args.choice.backup.is_none() {
-        check_damaged(session).await?;
+    check_unnamed_namenodes(session, plan, &backup, &args.lost).await?;
+    let all_lost = args.choice.number.is_none() && args.choice.backup.is_none();
+    if all_lost {
+        let next_step = "start the namenodes, or follow \"Recovery after a lost quorum\" in \
+                         docs/high-availability.md; to restore anyway, pass --number with a backup from `doldam \
+                         admin restore --list`";
+        namenode::check_lost(session, next_step.to_owned()).await?;
     }
     plan.joins = survey::planned_cluster(Some(backup.cluster), of_disks, None, &directories)?;
     let keys = secret_file::read_existing(&*session.seams.disk, &args.cluster_key);
@@ -201,25 +197,37 @@ async fn begin(
     if installed.is_none() {
         machine::prepare(session, account, plan, args.hardware.allow_root_disk).await?;
     }
-    if backup.is_certain {
-        assumption::forget()?;
-    } else if let Some(newest) = backup.assumed_newest {
-        assumption::record(session, newest)?;
-    }
+    let newest = Assumptions::read()?.newest.or(backup.assumed_newest);
+    Assumptions { newest: newest.filter(|_| !backup.is_certain), all_lost }.record(session)?;
     replace_metadata(session, account, &backup, &keys, args.choice).await
 }
 
-/// Refuses to replace intact metadata, which has every change that a backup lacks.
-async fn check_damaged(session: &Session) -> Result<(), CommandError> {
-    let disk = session.seams.disk.clone();
-    if !in_thread(move || verify(&disk, Path::new(NAMENODE_DIR)).is_ok()).await {
-        return Ok(());
+/// Looks for the other namenodes of a group that still serves, of which the operator has named only some.
+async fn check_unnamed_namenodes(
+    session: &Session,
+    plan: &Plan,
+    backup: &Backup,
+    lost: &[String],
+) -> Result<(), CommandError> {
+    let configured =
+        if session.global.config.is_some() { &session.settings.namenodes[..] } else { &[] };
+    let mut others: BTreeSet<String> =
+        backup.holders.iter().map(|holder| address(&host_of(holder), NAMENODE_PORT)).collect();
+    others.extend(configured.iter().cloned());
+    others.retain(|other| !plan.namenodes.contains(other));
+    let found = join_all(others.iter().map(|other| probe(session, other))).await;
+    let found: Vec<_> = others.into_iter().zip(found).collect();
+    check_stopped(&found)?;
+    let (known, possible): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|(address, _)| configured.contains(address));
+    check_lost(&known, lost)?;
+    let hosts = addresses_with(&possible, Presence::Unreachable).map(host_of);
+    for host in hosts.filter(|host| !lost.contains(host)) {
+        session.messages.warn(&format!(
+            "cannot reach {host}, which had a datanode; if it had a namenode too, make sure that this cannot start"
+        ));
     }
-    Err(CommandError::request(
-        format!("the metadata in {NAMENODE_DIR} is intact, and may be newer than any backup"),
-        "start the namenodes, or follow \"Recovery after a lost quorum\" in docs/high-availability.md; to restore \
-         anyway, pass --number with a backup from `doldam admin restore --list`",
-    ))
+    Ok(())
 }
 
 pub(super) fn directories(installed: Option<&Installed>, plan: &Plan) -> Vec<String> {

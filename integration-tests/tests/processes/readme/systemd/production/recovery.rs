@@ -176,7 +176,10 @@ fn all_namenodes_are_restored_and_an_interrupted_restore_loses_nothing() {
 
         site.shells.assert_refused(FIRST, &format!("{restore} --timeout 1ms"), "not ready");
         site.write("/during");
-        site.follow(&commands);
+        site.follow(&commands[..3]);
+        site.shells.assert_refused(FIRST, &commands[3], "is intact");
+        site.shells.run(THIRD, &format!("echo damaged > {NAMENODE_DIR}/VERSION"));
+        site.follow(&commands[3..]);
         site.assert_healthy();
         site.shells.run(FIRST, &format!("grep damaged {NAMENODE_DIR}.old-1/VERSION"));
         site.shells.run(FIRST, &format!("test ! -e {NAMENODE_DIR}.old-2"));
@@ -188,6 +191,8 @@ fn all_namenodes_are_restored_and_an_interrupted_restore_loses_nothing() {
         let key = format!("{NAMENODE_DIR}/security/cluster.key");
         let restore = format!("doldam setup restore --cluster-key {key}");
         site.shells.assert_refused(THIRD, &restore, "is intact");
+        let in_use = format!("flock {NAMENODE_DIR}/LOCK {restore}");
+        site.shells.assert_refused(THIRD, &in_use, "is in use");
         let newest = site.newest_backup(THIRD);
         site.shells.run(THIRD, &format!("{restore} --number {newest}"));
         for host in [FIRST, SECOND] {
@@ -214,6 +219,9 @@ fn all_system_disks_are_restored_from_the_newest_backup_of_any_machine() {
         site.shells.run(THIRD, "grep 'backup_keep = 77' /etc/doldam/config.toml");
         let as_saved_admin = "doldam --credentials /mnt/vault/admin.credentials";
         site.shells.run(SECOND, &format!("{as_saved_admin} stat /reports"));
+        site.shells.run(FIRST, "test -e /etc/doldam/setup.assumed");
+        site.shells.wait_until(FIRST, &format!("{AS_ADMIN} admin confirm-restore"));
+        site.shells.run(FIRST, "test ! -e /etc/doldam/setup.assumed");
 
         // The first machine misses the newest backup.
         site.shells.run(FIRST, "systemctl stop doldam-datanode");
