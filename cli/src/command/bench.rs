@@ -69,10 +69,12 @@ impl ScratchDirectory {
         format!("{}/{name}", self.path)
     }
 
-    /// Deletes the directory recursively.
+    /// Deletes the directory recursively, and purges its history if the user may.
     async fn remove(&self, client: &Client) -> Result<(), CommandError> {
         let removed = client.delete(&self.path, true).await;
-        removed.map_err(CommandError::cluster("delete", &self.path))
+        removed.map_err(CommandError::cluster("delete", &self.path))?;
+        _ = client.history().purge(&self.path).await; // What remains is the first to be evicted.
+        Ok(())
     }
 }
 
