@@ -93,6 +93,11 @@ def test_yarn_renews_a_token_across_a_failover_and_cancels_it(yarn, old, new, kd
     assert "cancelled" in java(new, tokens, "-cat", "/user/ann/job/in", fails=True)
 
 
+def test_spark_4_on_yarn_writes_as_its_user(yarn, new, kdc, path):
+    new.spark(HADOOP_35, kdc.kinit("ann"), path, "--master=yarn", "--num-executors=1")
+    assert {it["owner"] for it in new.records("ls", path)} == {"ann"}
+
+
 def test_spark_4_on_yarn_writes_for_a_proxy_user(yarn, new, kdc, path):
     new.shell(*manual("kerberos.md", "Proxy users"))
     options = ["--master=yarn", "--num-executors=1", "--proxy-user=ann"]

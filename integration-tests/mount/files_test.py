@@ -23,6 +23,13 @@ def test_open_sees_what_another_client_has_stored(mount, program):
         assert program.load("file") == data
 
 
+def test_one_large_direct_write_is_stored_in_order(mount):
+    data = content(24 * MIB)
+    mount.put("source", data)
+    mount.sh("dd if=source of=copy bs=24M iflag=fullblock oflag=direct")
+    assert mount.stored("copy") == data
+
+
 @open_and_secured
 def test_random_writes_are_committed_together_and_keep_the_attributes(mount, program):
     mount.put("file", DATA, "--block-size", "1MiB")
