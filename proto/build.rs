@@ -31,6 +31,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let boxed = [
         "FileRecord.tag",
         "Stamps.ending",
+        "InodeRecord.versioning",
+        "InodeRecord.version",
+        "ObjectAttributes.lock",
         "PendingWrite.object",
         "CreateCommand.object",
         "CreateCommand.access",

@@ -170,8 +170,8 @@ impl History {
         pages.map_ok(|page| stream::iter(page).map(past_change)).try_flatten().boxed()
     }
 
-    /// Permanently removes all earlier versions and names at and below `path`. Current files, trashes and snapshots are
-    /// not changed. It needs a superuser's own key, and can be repeated.
+    /// Permanently removes all earlier versions and names at and below `path`. Current files, trashes, snapshots and
+    /// S3 versions are not changed. It needs a superuser's own key, and can be repeated.
     ///
     /// # Errors
     /// Fails if the user may not purge, or history was never on.
@@ -187,11 +187,12 @@ impl History {
         let filter = ChangeFilter { recursive: true, ..ChangeFilter::default() };
         let mut pages = self.pages(path.clone(), filter, true);
         while let Some(page) = pages.try_next().await? {
-            let command = purge(page.iter().filter_map(|entry| entry.id).collect());
-            while !page.is_empty() && self.client.metadata().change_history(command.clone()).await?
+            let rows: Vec<_> = page.iter().filter_map(|entry| entry.id).collect();
+            let command = purge(rows.clone());
+            while !rows.is_empty() && self.client.metadata().change_history(command.clone()).await?
             {
             }
-            purged.changes += page.len() as u64;
+            purged.changes += rows.len() as u64;
             for entry in page.into_iter().filter(|entry| !entry.now_at.is_empty()) {
                 if purged.remaining.len() < REMAINING_MAX
                     && !purged.remaining.contains(&entry.now_at)

@@ -25,7 +25,7 @@ use crate::read::open_file::OpenFile;
 use crate::read::reader::FileReader;
 use crate::write::create::{NewFile, WriteOptions};
 use crate::write::driver::OpenWrite;
-use crate::write::writer::{FileWriter, WriteReport};
+use crate::write::writer::FileWriter;
 
 type Call<'a, T> = BoxFuture<'a, Result<T, ClientError>>;
 
@@ -59,19 +59,45 @@ impl Original {
     }
 }
 
+/// What the completion of a write stores with its object, and the version id that it got.
+#[derive(Debug, Default)]
+pub(crate) struct ObjectEnding {
+    pub(crate) end: OnceLock<ObjectEnd>,
+    pub(crate) version_id: OnceLock<u64>,
+}
+
+impl ObjectEnding {
+    fn of(end: ObjectEnd) -> Arc<Self> {
+        Arc::new(Self { end: end.into(), version_id: OnceLock::new() })
+    }
+
+    fn stored(&self, status: FileStatus) -> StoredObject {
+        StoredObject { status, version_id: self.version_id.get().copied().unwrap_or(0) }
+    }
+}
+
+/// The result of a finished write.
+#[derive(Debug, Clone)]
+pub struct StoredObject {
+    /// The status of its file.
+    pub status: FileStatus,
+    /// Its version, or 0 for `null`.
+    pub version_id: u64,
+}
+
 /// The write of an object or a part. Dropping it aborts the write.
 #[derive(Debug)]
 pub struct ObjectWriter {
     /// Takes the contents. It must not be flushed or closed directly.
     pub file: FileWriter,
-    end: Arc<OnceLock<ObjectEnd>>,
+    end: Arc<ObjectEnding>,
 }
 
 impl ObjectWriter {
     /// Stores the contents atomically together with `end`.
-    pub fn close(self, end: ObjectEnd) -> Call<'static, WriteReport> {
-        self.end.get_or_init(|| end);
-        Box::pin(self.file.close())
+    pub fn close(self, end: ObjectEnd) -> Call<'static, StoredObject> {
+        self.end.end.get_or_init(|| end);
+        Box::pin(async move { Ok(self.end.stored(self.file.close().await?.status)) })
     }
 }
 
@@ -184,11 +210,21 @@ impl Client {
     /// Makes a change that needs no data. Returns the id of the multipart upload that it started, if any.
     pub fn change_object(&self, name: ObjectName, change: Change) -> Call<'_, Bytes> {
         Box::pin(async move {
-            Ok(self
-                .metadata()
-                .change_object(name, change, &self.metadata().new_trace())
-                .await?
-                .upload_id)
+            let trace = self.metadata().new_trace();
+            let changed = self.metadata().change_object(name, change, &trace).await?;
+            Ok(changed.upload.unwrap_or_default().upload_id)
+        })
+    }
+
+    /// Deletes a key or a version. Returns the version that it removed, or the delete marker that it added, if any.
+    pub fn delete_object(
+        &self,
+        name: ObjectName,
+        change: Change,
+    ) -> Call<'_, Option<wire::VersionOutcome>> {
+        Box::pin(async move {
+            let trace = self.metadata().new_trace();
+            Ok(self.metadata().change_object(name, change, &trace).await?.version)
         })
     }
 

@@ -10,15 +10,15 @@ use doldam_proto::digest::file::FileTree;
 use doldam_proto::digest::group::group_value;
 use doldam_proto::digest::{BlockDigest, BlockTree, FileDigest};
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES, NAME_BYTES_MAX};
+use doldam_proto::path::PARTIAL_SUFFIX;
 use doldam_runtime::tasks::run_blocking;
 use futures::stream::{self, Stream, StreamExt};
 
 use crate::error::ClientError;
 use crate::read::open_file::OpenFile;
 use crate::write::source::LocalFile;
+pub use doldam_proto::path::is_partial;
 
-/// The suffix of partial file names, which also start with a dot.
-const PARTIAL_SUFFIX: &str = ".doldam-part";
 /// The number of bytes of a local file that one thread hashes at a time. The hash tree requires a power of two.
 const PIECE_BYTES: usize = 16 << 20;
 
@@ -50,11 +50,6 @@ pub(crate) fn partial_name(name: &[u8]) -> String {
             format!(".{digest}{PARTIAL_SUFFIX}")
         }
     }
-}
-
-/// Returns whether `name` is the name of a partial file, which belongs to a running or interrupted transfer.
-pub fn is_partial(name: &str) -> bool {
-    name.starts_with('.') && name.ends_with(PARTIAL_SUFFIX)
 }
 
 /// Compares each block of `file` with the same range of `local`, in order. Yields the block's digest if the bytes

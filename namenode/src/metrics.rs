@@ -60,7 +60,7 @@ methods! {
     Enroll, Sync, WhoAmI, DeriveKey, RenewToken, SecurityStatus, ListUsers, Manage, ChangeDisk, ListManaged,
     S3Key, SignIn, StatObject, ListKeys, ListUploads, ListParts, PutMarker, DeleteObject, DeleteBucket, CreateUpload,
     CreatePart, AbortUpload, SetErasurePolicy, GetErasurePolicy, ListErasurePolicies, LocateStripe,
-    OfferParity, ConfigureBucket, Activity, StartSession, EndSession, Symlink, ScaleNodes,
+    OfferParity, ConfigureBucket, DeleteVersion, LockObject, Activity, StartSession, EndSession, Symlink, ScaleNodes,
     KerberosSignIn, KerberosStatus, GetDelegationToken, RenewDelegationToken, CancelDelegationToken, ListLifecycles,
     HistoryStatus, ListHistory, PlanUndo, ChangeHistory, Restore, ChangeSnapshots, DescribeSnapshot, ListSchedules,
 }

@@ -3,8 +3,11 @@
 //! A *bucket* is a directory, and a *key* is a path below it. A key that ends with a slash names a directory. A key is
 //! never rewritten: one that is not the normal form of a path is invalid.
 
+mod version;
+
 use data_encoding::HEXLOWER;
 
+pub use self::version::{VersionPath, parse_version, version_text};
 use crate::FsError;
 use crate::path::FsPath;
 use crate::wire::{ContentTag, ObjectName, Part};

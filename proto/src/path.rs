@@ -11,6 +11,14 @@ use crate::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX, PATH_DEPTH_MAX};
 /// The reserved name under which the snapshots of a directory can be read.
 pub const SNAPSHOT_DIR: &str = ".snapshot";
 
+/// The suffix of the names of partial files, which also start with a dot.
+pub const PARTIAL_SUFFIX: &str = ".doldam-part";
+
+/// Returns whether `name` is the name of a partial file, which belongs to a running or interrupted transfer.
+pub fn is_partial(name: &str) -> bool {
+    name.starts_with('.') && name.ends_with(PARTIAL_SUFFIX)
+}
+
 /// Returns the name under which [`SNAPSHOT_DIR`] shows the moment of history with this stamp.
 pub fn moment_name(stamp: u64) -> String {
     format!("@c{stamp}")

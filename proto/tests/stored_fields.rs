@@ -52,6 +52,16 @@ const ADDED: &[(&str, u32, &str)] = &[
     ("SnapshotRecord", 9, "format 5"),
     ("SnapshotRecord", 10, "format 5"),
     ("EntryCommand", 8, "format 5"),
+    ("CountersRecord", 38, "format 5"),
+    ("DirectoryTotals", 12, "format 5"),
+    ("InodeRecord", 34, "format 5"),
+    ("InodeRecord", 35, "format 5"),
+    ("LifecycleRule", 20, "format 5"),
+    ("LifecycleRule", 21, "only has an effect together with field 20"),
+    ("ObjectAttributes", 4, "format 5"),
+    ("ObjectCommand", 12, "format 5"),
+    ("ObjectCommand", 13, "format 5"),
+    ("BucketSettings", 4, "only responses have it"),
     ("FlushCommand", 7, "it only refuses a command, and the journal has no refused ones"),
 ];
 
@@ -74,7 +84,17 @@ ScheduleRecord 1 2 3 4
 SnapshotCommand 1 2 3 4 5
 SnapshotLock 1 2
 SnapshotPeriod 0 1 2 3
-Stamps 1 2 3 4 5 6 7 8 9";
+Stamps 1 2 3 4 5 6 7 8 9
+DefaultRetention 1 2 3
+EnableLocks 1
+Noncurrent 1 2 3 4 5 6
+ObjectLock 1 2
+ObjectVersion 1 2 3 4
+Retention 1 2
+SetRetention 1
+VersionCommand 1 2 3 4 5 6 7 8
+Versioning 1 2 3 4
+VersioningCommand 1 2";
 
 fn stored_fields() -> BTreeSet<(&'static str, u32)> {
     let mut types = BTreeMap::<&str, Vec<(u32, &str)>>::new();

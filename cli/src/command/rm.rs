@@ -197,7 +197,7 @@ async fn delete(
     if trash && !is_in_trash(path) {
         let moved = client.trash(path, args.recursive).await;
         let moved = moved.map_err(CommandError::cluster("move to the trash", path))?;
-        let trash_path = Some(moved.to_string());
+        let trash_path = (moved != *path).then(|| moved.to_string());
         return Ok(DeletedRecord { path: path.to_string(), trash_path });
     }
     let deleted = client.delete(path, args.recursive).await;

@@ -18,6 +18,7 @@ use crate::engine::write_pipeline::Allocation;
 use crate::error::ClientError;
 use crate::namespace::listing::ListPage;
 use crate::namespace::policy::PolicyChange;
+use crate::objects::ObjectEnding;
 use crate::write::create::NewFile;
 
 /// Whether the call that creates a file also allocates its first block.
@@ -233,7 +234,7 @@ impl Metadata {
         inode: InodeId,
         length: u64,
         commits: Vec<BlockCommit>,
-        object: Option<wire::ObjectEnd>,
+        object: Option<&ObjectEnding>,
         trace: &TraceId,
     ) -> Result<(FileStatus, u32), ClientError> {
         let guard = self.requests.begin();
@@ -242,9 +243,12 @@ impl Metadata {
             inode_id: inode.0,
             length,
             commits: commits.into_iter().map(Into::into).collect(),
-            object,
+            object: object.and_then(|object| object.end.get()).cloned(),
         };
         let answer = change!(self.COMPLETE("complete", self.timeouts(), trace, request)).await?;
+        if let Some(object) = object {
+            object.version_id.get_or_init(|| answer.version_id);
+        }
         Ok((status(answer.status)?, answer.under_replicated_blocks))
     }
 

@@ -144,14 +144,11 @@ impl Metadata {
         name: wire::ObjectName,
         change: wire::object_command::Change,
         trace: &TraceId,
-    ) -> Result<wire::UploadOutcome, ClientError> {
+    ) -> Result<wire::ChangeObjectResponse, ClientError> {
         let guard = self.requests.begin();
         let command = Some(wire::ObjectCommand { name: Some(name), change: Some(change) });
         let request = wire::ChangeObjectRequest { request: guard.id(), command };
-        let answer =
-            change!(self.CHANGE_OBJECT("change an object", self.timeouts(), trace, request))
-                .await?;
-        Ok(answer.upload.unwrap_or_default())
+        change!(self.CHANGE_OBJECT("change an object", self.timeouts(), trace, request)).await
     }
 
     /// Opens a file for append. With `truncate_to`, the write continues from that length instead of the end.

@@ -37,6 +37,8 @@ impl Client {
     /// Atomically moves a file or directory to the trash of this client's user, and returns its path there. A non-empty
     /// directory requires `recursive`.
     ///
+    /// In an S3 bucket with versioning, the entry is deleted instead, and stays as versions. The result is then `path`.
+    ///
     /// The namenode deletes the entry when the trash retention period has passed.
     ///
     /// If the future is dropped, the entry may or may not have been moved. Check with [`list_trash`](Self::list_trash).

@@ -2,16 +2,15 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
 use doldam_proto::object::part_offset;
 use doldam_proto::wire::{ObjectEnd, PartStatus, UploadStatus};
 use tokio::sync::Mutex;
 
-use super::{Call, NewObject};
+use super::{Call, NewObject, ObjectEnding, StoredObject};
 use crate::client::Client;
 use crate::compose::copy::{CopyOptions, copy_blocks};
 use crate::compose::{Planner, Source, make_blocks};
@@ -29,20 +28,20 @@ impl Client {
         source: &'a FileReader,
         object: &'a NewObject,
         end: ObjectEnd,
-    ) -> Call<'a, FileStatus> {
+    ) -> Call<'a, StoredObject> {
         Box::pin(async move {
             let status = source.status();
             let options =
                 WriteOptions { block_bytes: Some(status.block_bytes), ..WriteOptions::default() };
             let (mut write, _) =
                 self.start_object(object, options, Bytes::new(), FirstBlock::Later).await?;
-            write.object_end = Some(Arc::new(OnceLock::from(end)));
+            let ending = Arc::clone(write.object_end.insert(ObjectEnding::of(end)));
             let options = CopyOptions { parallel: PARALLEL, ..CopyOptions::default() };
             let copied = copy_blocks(&mut write, source.file(), &options).await;
             if copied.is_err() {
                 write.give_up().await;
             }
-            Ok(copied?.status)
+            Ok(ending.stored(copied?.status))
         })
     }
 
@@ -52,7 +51,7 @@ impl Client {
         object: &'a NewObject,
         listed: (&'a UploadStatus, &'a [PartStatus]),
         mut end: ObjectEnd,
-    ) -> Call<'a, FileStatus> {
+    ) -> Call<'a, StoredObject> {
         let (upload, parts) = listed;
         Box::pin(async move {
             let block_bytes = block_bytes_for(parts, upload.block_bytes);
@@ -83,7 +82,7 @@ impl Client {
                     sources.push_back(copy(adopted.end..start + length));
                 }
             }
-            write.object_end = Some(Arc::new(OnceLock::from(end)));
+            let ending = Arc::clone(write.object_end.insert(ObjectEnding::of(end)));
             let planner = Arc::new(Mutex::new(Planner::of(self.inner(), sources, block_bytes)));
             let completed = async {
                 let commits = make_blocks(&write, &planner, PARALLEL, None).await?.commits;
@@ -93,7 +92,7 @@ impl Client {
             if completed.is_err() {
                 write.give_up().await;
             }
-            Ok(completed?.0)
+            Ok(ending.stored(completed?.0))
         })
     }
 }

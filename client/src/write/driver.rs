@@ -7,7 +7,7 @@ mod opening;
 mod tracked;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -16,7 +16,6 @@ use doldam_proto::digest::BlockTree;
 use doldam_proto::file::{Durability, FileStatus};
 use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::path::FsPath;
-use doldam_proto::wire::ObjectEnd;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::retry::Backoff;
@@ -37,6 +36,7 @@ use crate::engine::write_pipeline::{
 };
 use crate::error::ClientError;
 use crate::metadata::{Lease, Recovered, bad_answer};
+use crate::objects::ObjectEnding;
 use crate::write::source::BlockSource;
 use crate::write::writer::WriteReport;
 use tracked::{Tracked, Watch};
@@ -78,7 +78,7 @@ pub(crate) struct OpenWrite {
     pub(crate) durability: Durability,
     pub(crate) trace: TraceId,
     /// For an S3 object or part: the data to store with it. It must be set before the write is completed.
-    pub(crate) object_end: Option<Arc<OnceLock<ObjectEnd>>>,
+    pub(crate) object_end: Option<Arc<ObjectEnding>>,
     /// The number of existing bytes that the write begins with, and does not count.
     pub(crate) rewritten: u64,
     /// Whether the write only holds a [spare block](crate::write::small).

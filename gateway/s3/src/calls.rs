@@ -14,6 +14,7 @@ mod post;
 mod rules;
 mod tagging;
 mod upload;
+mod versioning;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use crate::form::Form;
 use crate::operation::Operation;
 use crate::payload::Expected;
 use crate::request::{Query, Request, check_bucket_name, text};
+use crate::version;
 use crate::xml::tree::Element;
 
 /// The time in which a client must send each 64 KiB of a body.
@@ -57,6 +59,8 @@ pub(crate) struct Call<'a> {
     /// The bucket's name. `name` has its path.
     bucket: String,
     name: ObjectName,
+    /// The version that the request names.
+    version: Option<u64>,
     user: User,
     id: &'a str,
 }
@@ -75,7 +79,8 @@ impl<'a> Call<'a> {
         } else {
             gateway.name_of(&bucket, key)?
         };
-        Ok(Self { gateway, parts, query, bucket, name, user, id })
+        let version = version::parse(query.get("versionId"))?;
+        Ok(Self { gateway, parts, query, bucket, name, version, user, id })
     }
 
     pub(crate) async fn run(
@@ -84,14 +89,20 @@ impl<'a> Call<'a> {
         form: Option<Form>,
         body: &mut Body,
     ) -> Reply {
-        self.require(operation, &self.name)?;
+        self.admit(operation)?;
         self.check_owner("x-amz-expected-bucket-owner", &self.name).await?;
         match operation {
             Operation::ListBuckets => self.list_buckets().await,
             Operation::CreateBucket => self.create_bucket(body).await,
-            Operation::HeadBucket
-            | Operation::GetBucketLocation
-            | Operation::GetBucketVersioning => self.describe_bucket(operation).await,
+            Operation::HeadBucket | Operation::GetBucketLocation => {
+                self.describe_bucket(operation).await
+            }
+            Operation::GetBucketVersioning => self.get_versioning().await,
+            Operation::PutBucketVersioning => Box::pin(self.set_versioning(body)).await,
+            Operation::GetObjectLockConfiguration => self.get_lock_configuration().await,
+            Operation::PutObjectLockConfiguration => {
+                Box::pin(self.set_lock_configuration(body)).await
+            }
             Operation::DeleteBucket => self.delete_bucket().await,
             Operation::ListObjects | Operation::ListObjectsV2 | Operation::ListObjectVersions => {
                 self.list_objects(operation).await
@@ -129,27 +140,42 @@ impl<'a> Call<'a> {
                 Box::pin(self.get_policy(operation)).await
             }
             Operation::GetObjectRetention | Operation::GetObjectLegalHold => {
-                Box::pin(self.get_object_lock()).await
+                Box::pin(self.get_lock(operation)).await
             }
-            Operation::GetPublicAccessBlock
-            | Operation::GetBucketOwnershipControls
-            | Operation::GetBucketEncryption
-            | Operation::GetObjectLockConfiguration
-            | Operation::GetBucketReplication
-            | Operation::GetBucketWebsite
-            | Operation::GetBucketLogging
-            | Operation::GetBucketNotification
-            | Operation::GetBucketAccelerate
-            | Operation::GetBucketRequestPayment
-            | Operation::GetBucketAbac
-            | Operation::GetBucketAnalytics
-            | Operation::GetBucketInventory
-            | Operation::GetBucketMetrics
-            | Operation::GetBucketIntelligentTiering => Box::pin(self.get_missing(operation)).await,
+            Operation::PutObjectRetention | Operation::PutObjectLegalHold => {
+                Box::pin(self.set_lock(operation, body)).await
+            }
             Operation::PostObject | Operation::Preflight | Operation::AssumeRole => match form {
                 Some(form) => Box::pin(self.post_object(form, body)).await,
                 None => Err(Code::InvalidRequest.because("the request is not a form")),
             },
+            missing => Box::pin(self.get_missing(missing)).await,
+        }
+    }
+
+    fn admit(&self, operation: Operation) -> Result<(), S3Error> {
+        match self.version {
+            _ if operation.takes_version() => {
+                self.require_version(operation, &self.name, self.version)
+            }
+            None | Some(0) => self.require(operation, &self.name),
+            Some(_) => {
+                Err(Code::InvalidArgument
+                    .because(format!("{} takes no versionId", operation.name())))
+            }
+        }
+    }
+
+    /// Like [`require`](Self::require), for a request that may name a `version`.
+    fn require_version(
+        &self,
+        operation: Operation,
+        name: &ObjectName,
+        version: Option<u64>,
+    ) -> Result<(), S3Error> {
+        match version {
+            Some(_) => self.user.scope.check_version(operation, name),
+            None => self.require(operation, name),
         }
     }
 

@@ -5,10 +5,11 @@ use axum::response::Response;
 use doldam_client::Cause;
 use doldam_client::{ClientError, ErrorKind, FsError, FsPath};
 use doldam_proto::error::PARTIAL_PATH;
-use doldam_proto::object::{no_such_upload, replaced_part};
+use doldam_proto::object::{VersionPath, no_such_upload, replaced_part, version_text};
 use doldam_runtime::tasks::with_causes;
 use doldam_web::gateway::HttpError;
 
+use crate::version::{DELETE_MARKER, VERSION_ID};
 use crate::xml::Document;
 
 /// The most characters of a message. Messages quote the request, which may be long.
@@ -34,15 +35,15 @@ codes! {
         InvalidArgument InvalidBucketName InvalidDigest InvalidPart InvalidPartOrder InvalidRequest InvalidTag
         InvalidToken InvalidURI KeyTooLongError MalformedXML MaxMessageLengthExceeded MetadataTooLarge
         RequestHeaderSectionTooLarge RequestTimeout XAmzContentSHA256Mismatch BadRequest EntityTooLarge
-        ExpiredToken InvalidPolicyDocument MalformedPOSTRequest MalformedPolicyDocument;
+        ExpiredToken InvalidPolicyDocument MalformedPOSTRequest MalformedPolicyDocument InvalidRetentionPeriod;
     403: AccessDenied AccessForbidden InvalidAccessKeyId InvalidObjectState QuotaExceeded RequestTimeTooSkewed
         SignatureDoesNotMatch;
     404: NoSuchBucket NoSuchKey NoSuchTagSet NoSuchUpload NoSuchCORSConfiguration NoSuchLifecycleConfiguration
         NoSuchBucketPolicy NoSuchConfiguration NoSuchPublicAccessBlockConfiguration NoSuchWebsiteConfiguration
         ObjectLockConfigurationNotFoundError OwnershipControlsNotFoundError ReplicationConfigurationNotFoundError
-        ServerSideEncryptionConfigurationNotFoundError;
+        ServerSideEncryptionConfigurationNotFoundError NoSuchVersion NoSuchObjectLockConfiguration;
     405: MethodNotAllowed;
-    409: BucketAlreadyExists BucketNotEmpty InvalidBucketState OperationAborted;
+    409: BucketAlreadyExists BucketAlreadyOwnedByYou BucketNotEmpty InvalidBucketState OperationAborted;
     411: MissingContentLength;
     412: PreconditionFailed;
     416: InvalidRange;
@@ -57,7 +58,7 @@ impl Code {
         if let Some((end, _)) = message.char_indices().nth(MESSAGE_CHARS_MAX) {
             message.truncate(end);
         }
-        S3Error { code: self, message, missing: None, header: None }
+        S3Error { code: self, message, missing: None, headers: Vec::new() }
     }
 }
 
@@ -72,14 +73,25 @@ pub(crate) struct S3Error {
     pub(crate) message: String,
     /// The path that does not exist. [`under`](Self::under) finds out whether it is a bucket.
     missing: Option<String>,
-    header: Option<Box<(HeaderName, HeaderValue)>>,
+    headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl S3Error {
-    pub(crate) fn with_header(self, name: HeaderName, value: &str) -> Self {
-        Self {
-            header: HeaderValue::try_from(value).ok().map(|value| Box::new((name, value))),
-            ..self
+    pub(crate) fn with_header(mut self, name: HeaderName, value: &str) -> Self {
+        self.headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
+        self
+    }
+
+    /// Interprets a missing version. Unless the request has named it, it is the delete marker of the key.
+    pub(crate) fn of_version(self, is_named: bool) -> Self {
+        let missing = self.missing.as_deref().and_then(|path| FsPath::parse(path).ok());
+        match missing.as_ref().and_then(VersionPath::of) {
+            Some(_) if is_named => Code::NoSuchVersion.because("the key has no such version"),
+            Some(marker) => Code::NoSuchKey
+                .because("the latest version of the key is a delete marker")
+                .with_header(DELETE_MARKER, "true")
+                .with_header(VERSION_ID, &version_text(marker.id)),
+            None => self,
         }
     }
 
@@ -138,7 +150,7 @@ impl S3Error {
         let mut response = document.into_response();
         *response.status_mut() =
             StatusCode::from_u16(self.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        response.headers_mut().extend(self.header.map(|header| *header));
+        response.headers_mut().extend(self.headers);
         response
     }
 }
@@ -184,6 +196,12 @@ impl From<ClientError> for S3Error {
                 cause: Some(Cause::SafeMode | Cause::NeedsUpgrade),
                 ..
             }) => Code::ServiceUnavailable,
+            Some(FsError::NotAllowed { cause: Some(Cause::DeleteMarker), .. }) => {
+                return Code::MethodNotAllowed.because(message).with_header(DELETE_MARKER, "true");
+            }
+            Some(FsError::NotAllowed { cause: Some(Cause::BucketState), .. }) => {
+                Code::InvalidBucketState
+            }
             Some(FsError::NotAllowed { .. }) => Code::AccessDenied,
             _ => match (&error, error.kind()) {
                 (ClientError::Unauthenticated { .. }, _) => Code::InvalidAccessKeyId,

@@ -18,6 +18,7 @@ mod cors;
 mod error;
 mod form;
 mod lifecycle;
+mod lock;
 mod metadata;
 mod metrics;
 mod operation;
@@ -27,6 +28,7 @@ mod payload;
 mod request;
 mod scope;
 mod sts;
+mod version;
 mod xml;
 
 use std::sync::Arc;

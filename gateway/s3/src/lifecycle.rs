@@ -10,6 +10,7 @@ use crate::xml::tree::{Element, malformed};
 
 pub(crate) const ROOT: &str = "LifecycleConfiguration";
 const ABORT: &str = "AbortIncompleteMultipartUpload";
+const NONCURRENT: &str = "NoncurrentVersionExpiration";
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Reads the rules. Those without an ID get one that starts with `unique`.
@@ -30,7 +31,7 @@ fn rule_of(element: &Element, default_id: &str) -> Result<LifecycleRule, S3Error
     if !element.text.trim().is_empty() {
         return Err(malformed("the text of a Rule must be in its elements"));
     }
-    element.only(&["ID", "Status", "Prefix", "Filter", "Expiration", ABORT])?;
+    element.only(&["ID", "Status", "Prefix", "Filter", "Expiration", NONCURRENT, ABORT])?;
     let old_prefix = element.optional("Prefix")?;
     let prefix = match (old_prefix, element.child("Filter")?) {
         (prefix, None) => prefix,
@@ -64,12 +65,18 @@ fn rule_of(element: &Element, default_id: &str) -> Result<LifecycleRule, S3Error
             _ => return Err(malformed("Expiration needs either Days or a Date")),
         }
     }
+    if let Some(noncurrent) = element.child(NONCURRENT)? {
+        noncurrent.only(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
+        rule.noncurrent_after_ms = days(noncurrent.required("NoncurrentDays")?)?;
+        let newer = noncurrent.optional("NewerNoncurrentVersions")?.map(|it| it.trim().parse());
+        rule.newer_noncurrent = newer.transpose().map_err(malformed)?.unwrap_or(0);
+    }
     match element.child(ABORT)? {
         Some(abort) => {
             abort.only(&["DaysAfterInitiation"])?;
             rule.abort_after_ms = days(abort.required("DaysAfterInitiation")?)?;
         }
-        None if expiration.is_none() => {
+        None if expiration.is_none() && rule.noncurrent_after_ms == 0 => {
             return Err(Code::InvalidRequest.because("a Rule needs an action"));
         }
         None => {}
@@ -128,6 +135,15 @@ pub(crate) fn document(rules: &[LifecycleRule]) -> Document {
                         it.time("Date", rule.expire_at_ms);
                     }
                     it.optional("ExpiredObjectDeleteMarker", rule.removes_delete_markers);
+                });
+            }
+            if rule.noncurrent_after_ms != 0 {
+                shown.element(NONCURRENT, |it| {
+                    it.field("NoncurrentDays", rule.noncurrent_after_ms.div_ceil(DAY_MS));
+                    it.optional(
+                        "NewerNoncurrentVersions",
+                        Some(rule.newer_noncurrent).filter(|it| *it > 0),
+                    );
                 });
             }
             if rule.abort_after_ms != 0 {

@@ -1,7 +1,7 @@
 //! Decides which operation a request asks for, and refuses the features of S3 that Doldam lacks.
 //!
-//! An ignored parameter or header could lose data. `PUT ?retention` would overwrite the object with a rule, and an
-//! upload that asks for a lock would be stored without one.
+//! An ignored parameter or header could lose data. `PUT ?torrent` would overwrite the object, and an upload that asks
+//! for encryption would be stored without it.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method};
@@ -36,7 +36,8 @@ operations! {
     GetBucketPolicyStatus GetPublicAccessBlock GetBucketOwnershipControls GetBucketEncryption GetObjectLockConfiguration
     GetBucketReplication GetBucketWebsite GetBucketLogging GetBucketNotification GetBucketAccelerate
     GetBucketRequestPayment GetBucketAbac GetBucketAnalytics GetBucketInventory GetBucketMetrics
-    GetBucketIntelligentTiering GetObjectRetention GetObjectLegalHold
+    GetBucketIntelligentTiering GetObjectRetention GetObjectLegalHold PutObjectRetention PutObjectLegalHold
+    PutBucketVersioning PutObjectLockConfiguration
 }
 
 /// The parameters that select an operation that Doldam has, for some method.
@@ -45,8 +46,11 @@ const SELECTORS: &[&str] = &[
     "attributes",
     "cors",
     "delete",
+    "legal-hold",
     "lifecycle",
     "location",
+    "object-lock",
+    "retention",
     "tagging",
     "uploadId",
     "uploads",
@@ -63,7 +67,6 @@ const MISSING_SELECTORS: &[&str] = &[
     "encryption",
     "intelligent-tiering",
     "inventory",
-    "legal-hold",
     "logging",
     "metadataAnnotationTable",
     "metadataConfiguration",
@@ -72,7 +75,6 @@ const MISSING_SELECTORS: &[&str] = &[
     "metadataTable",
     "metrics",
     "notification",
-    "object-lock",
     "ownershipControls",
     "policy",
     "policyStatus",
@@ -81,7 +83,6 @@ const MISSING_SELECTORS: &[&str] = &[
     "replication",
     "requestPayment",
     "restore",
-    "retention",
     "select",
     "session",
     "torrent",
@@ -102,8 +103,6 @@ const OF_CHANGES: &[&str] = &[
 const MISSING_HEADERS: &[(&str, &[&str], &str)] = &[
     ("x-amz-server-side-encryption", &[], "server-side encryption"),
     ("x-amz-copy-source-server-side-encryption", &[], "server-side encryption"),
-    ("x-amz-object-lock-", &[], "object locks"),
-    ("x-amz-bucket-object-lock-enabled", &["false"], "object locks"),
     ("x-amz-grant-", &[], "S3's ACLs; use `doldam setfacl`"),
     ("x-amz-object-ownership", &["ObjectWriter"], "ownership controls"),
     ("x-amz-mfa", &[], "multi-factor authentication"),
@@ -117,11 +116,11 @@ const MISSING_HEADERS: &[(&str, &[&str], &str)] = &[
 
 impl Operation {
     pub(crate) fn of(parts: &Parts, request: &Request) -> Result<Self, S3Error> {
-        let Request { bucket, key, query, .. } = request;
+        let query = &request.query;
         if let Some(operation) =
             Self::reading_missing(request).filter(|_| parts.method == Method::GET)
         {
-            return check_version(query.get("versionId")).map(|()| operation);
+            return Ok(operation);
         }
         check_query(query, !matches!(parts.method, Method::GET | Method::HEAD))?;
         check_headers(&parts.headers)?;
@@ -132,7 +131,19 @@ impl Operation {
             );
         };
         let is_copy = parts.headers.contains_key("x-amz-copy-source");
-        let operation = match (bucket.is_empty(), key.is_empty(), parts.method.as_str(), selector) {
+        let operation = Self::selected(parts, request, selector, is_copy)?;
+        operation.check_conditions(&parts.headers)?;
+        Ok(operation)
+    }
+
+    fn selected(
+        parts: &Parts,
+        request: &Request,
+        selector: &str,
+        is_copy: bool,
+    ) -> Result<Self, S3Error> {
+        let Request { bucket, key, query, .. } = request;
+        Ok(match (bucket.is_empty(), key.is_empty(), parts.method.as_str(), selector) {
             (true, _, "GET" | "HEAD", "") => Self::ListBuckets,
             (false, true, "PUT", "") => Self::CreateBucket,
             (false, true, "HEAD", "") => Self::HeadBucket,
@@ -143,9 +154,9 @@ impl Operation {
             (false, true, "GET", "uploads") => Self::ListMultipartUploads,
             (false, true, "GET", "location") => Self::GetBucketLocation,
             (false, true, "GET", "versioning") => Self::GetBucketVersioning,
-            (false, true, "PUT", "versioning") => {
-                return Err(not_implemented("versioning; use snapshots"));
-            }
+            (false, true, "PUT", "versioning") => Self::PutBucketVersioning,
+            (false, true, "GET", "object-lock") => Self::GetObjectLockConfiguration,
+            (false, true, "PUT", "object-lock") => Self::PutObjectLockConfiguration,
             (false, true, "GET", "tagging") => Self::GetBucketTagging,
             (false, true, "PUT", "tagging") => Self::PutBucketTagging,
             (false, true, "DELETE", "tagging") => Self::DeleteBucketTagging,
@@ -179,14 +190,35 @@ impl Operation {
             (false, false, "POST", "uploadId") => Self::CompleteMultipartUpload,
             (false, false, "DELETE", "uploadId") => Self::AbortMultipartUpload,
             (false, false, "GET", "uploadId") => Self::ListParts,
-
+            (false, false, "GET", "retention") => Self::GetObjectRetention,
+            (false, false, "PUT", "retention") => Self::PutObjectRetention,
+            (false, false, "GET", "legal-hold") => Self::GetObjectLegalHold,
+            (false, false, "PUT", "legal-hold") => Self::PutObjectLegalHold,
             (_, _, method, _) => {
                 return Err(Code::MethodNotAllowed
                     .because(format!("{method} does not apply to this resource")));
             }
-        };
-        operation.check_conditions(&parts.headers)?;
-        Ok(operation)
+        })
+    }
+
+    /// Whether a request for this operation may name a version.
+    pub(crate) fn takes_version(self) -> bool {
+        matches!(
+            self,
+            Self::GetObject
+                | Self::HeadObject
+                | Self::GetObjectAttributes
+                | Self::DeleteObject
+                | Self::GetObjectTagging
+                | Self::PutObjectTagging
+                | Self::DeleteObjectTagging
+                | Self::GetObjectAcl
+                | Self::PutObjectAcl
+                | Self::GetObjectRetention
+                | Self::PutObjectRetention
+                | Self::GetObjectLegalHold
+                | Self::PutObjectLegalHold
+        )
     }
 
     /// Returns the operation that reads the configuration of a missing feature, if `request` names only that.
@@ -201,7 +233,6 @@ impl Operation {
             (true, "publicAccessBlock") => Self::GetPublicAccessBlock,
             (true, "ownershipControls") => Self::GetBucketOwnershipControls,
             (true, "encryption") => Self::GetBucketEncryption,
-            (true, "object-lock") => Self::GetObjectLockConfiguration,
             (true, "replication") => Self::GetBucketReplication,
             (true, "website") => Self::GetBucketWebsite,
             (true, "logging") => Self::GetBucketLogging,
@@ -213,8 +244,6 @@ impl Operation {
             (true, "inventory") => Self::GetBucketInventory,
             (true, "metrics") => Self::GetBucketMetrics,
             (true, "intelligent-tiering") => Self::GetBucketIntelligentTiering,
-            (false, "retention") => Self::GetObjectRetention,
-            (false, "legal-hold") => Self::GetObjectLegalHold,
             _ => return None,
         })
     }
@@ -239,6 +268,10 @@ impl Operation {
             | Self::DeleteBucketCors
             | Self::PutBucketLifecycle
             | Self::DeleteBucketLifecycle
+            | Self::PutBucketVersioning
+            | Self::PutObjectLockConfiguration
+            | Self::PutObjectRetention
+            | Self::PutObjectLegalHold
             | Self::AbortMultipartUpload => &["if-unmodified-since", "if-match", "if-none-match"],
             // Some clients repeat the conditions of an upload in each of its requests. Its completion checks them.
             _ => &[],
@@ -260,16 +293,7 @@ fn check_query(query: &Query, changes: bool) -> Result<(), S3Error> {
             return Err(not_implemented(&format!("the S3 feature `{name}`")));
         }
     }
-    check_version(query.get("versionId"))
-}
-
-/// Refuses every version but the only one, which is called `null`.
-pub(crate) fn check_version(version: Option<&str>) -> Result<(), S3Error> {
-    match version {
-        None | Some("null") => Ok(()),
-        Some(other) => Err(Code::InvalidArgument
-            .because(format!("invalid version id {other:?}: buckets have no versions"))),
-    }
+    Ok(())
 }
 
 fn check_headers(headers: &HeaderMap) -> Result<(), S3Error> {

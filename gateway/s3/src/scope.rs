@@ -44,6 +44,36 @@ impl Scope {
         name: &ObjectName,
         prefix: &str,
     ) -> Result<(), S3Error> {
+        self.check_action(operation, action(operation), name, prefix)
+    }
+
+    /// Like [`check`](Self::check), for a request that names a version.
+    pub(crate) fn check_version(
+        &self,
+        operation: Operation,
+        name: &ObjectName,
+    ) -> Result<(), S3Error> {
+        if matches!(self, Self::Public) {
+            return Err(Code::AccessDenied.because("anonymous clients cannot read versions"));
+        }
+        let is_lock =
+            action(operation).ends_with("Retention") || action(operation).ends_with("Hold");
+        let of_version =
+            action(operation).replacen("Object", "ObjectVersion", usize::from(!is_lock));
+        self.check_action(operation, &of_version, name, "")
+    }
+
+    pub(crate) fn may_bypass_governance(&self, name: &ObjectName) -> bool {
+        self.check_action(Operation::DeleteObject, "BypassGovernanceRetention", name, "").is_ok()
+    }
+
+    fn check_action(
+        &self,
+        operation: Operation,
+        action: &str,
+        name: &ObjectName,
+        prefix: &str,
+    ) -> Result<(), S3Error> {
         use Operation::{
             GetObject, GetObjectAttributes, HeadBucket, HeadObject, ListMultipartUploads,
             ListObjectVersions, ListObjects, ListObjectsV2,
@@ -83,7 +113,7 @@ impl Scope {
         );
         let any =
             |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches(pattern, text));
-        let action = action(operation).to_ascii_lowercase();
+        let action = action.to_ascii_lowercase();
         // The CLI's grants can name these two operations, which have no action of their own in a policy.
         let own_name = operation.name().to_ascii_lowercase();
         let is_head = matches!(operation, HeadBucket | HeadObject);
@@ -138,6 +168,7 @@ fn action(operation: Operation) -> &'static str {
         }
         Operation::GetPublicAccessBlock => "GetBucketPublicAccessBlock",
         Operation::GetObjectLockConfiguration => "GetBucketObjectLockConfiguration",
+        Operation::PutObjectLockConfiguration => "PutBucketObjectLockConfiguration",
         Operation::GetBucketEncryption => "GetEncryptionConfiguration",
         Operation::GetBucketReplication => "GetReplicationConfiguration",
         Operation::GetBucketAccelerate => "GetAccelerateConfiguration",
@@ -225,7 +256,7 @@ mod tests {
              AbortMultipartUpload DeleteObject PutObjectTagging DeleteObjectTagging",
             "writer prefix all",
         ),
-        ("PutObjectAcl", "prefix all"),
+        ("PutObjectAcl PutObjectRetention PutObjectLegalHold", "prefix all"),
     ];
     const LISTINGS: &str = "ListObjects ListObjectsV2 ListObjectVersions ListMultipartUploads";
     /// Like [`ON_OBJECTS`], for the bucket and the prefix `d/`.
@@ -239,7 +270,8 @@ mod tests {
              GetBucketLifecycle DeleteBucketLifecycle GetBucketPolicy GetBucketPolicyStatus GetPublicAccessBlock \
              GetBucketOwnershipControls GetBucketEncryption GetObjectLockConfiguration GetBucketReplication \
              GetBucketWebsite GetBucketLogging GetBucketNotification GetBucketAccelerate GetBucketRequestPayment \
-             GetBucketAbac GetBucketAnalytics GetBucketInventory GetBucketMetrics GetBucketIntelligentTiering",
+             GetBucketAbac GetBucketAnalytics GetBucketInventory GetBucketMetrics GetBucketIntelligentTiering \
+             PutBucketVersioning PutObjectLockConfiguration",
             "all",
         ),
         ("PutBucketLifecycle", ""),

@@ -4,7 +4,7 @@ pub(crate) mod tree;
 
 use std::fmt::{self, Display, Write};
 
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use doldam_proto::wire::Checksum;
 use doldam_runtime::calendar;
@@ -17,11 +17,17 @@ pub(crate) const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("applicati
 /// The last millisecond of the year 9999. A file's time can be set beyond that, but clients cannot read it.
 pub(crate) const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
+pub(crate) fn time_text(milliseconds: u64) -> impl Display {
+    calendar::from_millis(milliseconds.min(TIME_MS_MAX)).format("%FT%T%.3fZ")
+}
+
 /// A document whose root element is still open.
 #[derive(Debug)]
 pub(crate) struct Document {
     root: &'static str,
     text: String,
+    /// Further headers of its response.
+    pub(crate) headers: HeaderMap,
 }
 
 impl Document {
@@ -30,11 +36,15 @@ impl Document {
     }
 
     pub(crate) fn in_namespace(root: &'static str, namespace: &str) -> Self {
-        Self { root, text: format!("{DECLARATION}<{root} xmlns=\"{namespace}\">") }
+        Self {
+            root,
+            text: format!("{DECLARATION}<{root} xmlns=\"{namespace}\">"),
+            headers: HeaderMap::new(),
+        }
     }
 
     pub(crate) fn without_namespace(root: &'static str) -> Self {
-        Self { root, text: format!("{DECLARATION}<{root}>") }
+        Self { root, text: format!("{DECLARATION}<{root}>"), headers: HeaderMap::new() }
     }
 
     /// Adds an element with the text `value`.
@@ -75,8 +85,7 @@ impl Document {
     }
 
     pub(crate) fn time(&mut self, name: &str, milliseconds: u64) -> &mut Self {
-        let time = calendar::from_millis(milliseconds.min(TIME_MS_MAX));
-        self.field(name, time.format("%FT%T%.3fZ"))
+        self.field(name, time_text(milliseconds))
     }
 
     pub(crate) fn user(&mut self, element: &str, name: &str) -> &mut Self {
@@ -96,8 +105,10 @@ impl Document {
         self.text
     }
 
-    pub(crate) fn into_response(self) -> Response {
+    pub(crate) fn into_response(mut self) -> Response {
+        let headers = std::mem::take(&mut self.headers);
         let mut response = Response::new(self.finish().into());
+        *response.headers_mut() = headers;
         response.headers_mut().insert(header::CONTENT_TYPE, CONTENT_TYPE);
         response
     }

@@ -10,6 +10,7 @@
 //! - [`erasure`] coding of the files of all clients.
 //! - The `expiry` of a file during its download.
 //! - Lifecycle rules under wrong [`clocks`], and [`restores`] of older and newer backups.
+//! - S3 [`versions`] and their locks.
 //! - Server-side copies on nearly full disks, whose [`space`] automatic work must not use up.
 //! - Delegation [`tokens`], if the run is secured.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
@@ -28,6 +29,7 @@ pub mod restores;
 mod rewrites;
 pub mod space;
 pub mod tokens;
+pub mod versions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -177,6 +179,7 @@ pub(super) async fn check_clocks_and_restores(
     Box::pin(deputies::check(world, client)).await?;
     Box::pin(history::check(world, client)).await?;
     Box::pin(clocks::check(world, client)).await?;
+    Box::pin(versions::check(world, client)).await?;
     Box::pin(restores::check(world, client)).await?;
     crate::invariant::check(world)
 }

@@ -21,6 +21,7 @@ mod flushed;
 mod full_disk;
 mod hadoop;
 mod high_availability;
+mod history;
 mod http;
 mod identity;
 mod kill_storm;

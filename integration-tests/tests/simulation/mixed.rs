@@ -8,7 +8,7 @@ use doldam_integration_tests::simulation::hadoop::deferred::SURVIVE;
 use doldam_integration_tests::simulation::limits::Limits;
 use doldam_integration_tests::simulation::mixed::space::{NO_GROWTH, ROOM};
 use doldam_integration_tests::simulation::mixed::{
-    REPLICATION, RESERVATIONS, clocks, deputies, history, restores,
+    REPLICATION, RESERVATIONS, clocks, deputies, history, restores, versions,
 };
 use doldam_integration_tests::simulation::{Options, run};
 use doldam_integration_tests::test_size;
@@ -153,6 +153,13 @@ fn a_history_that_loses_or_reveals_a_file_is_found() {
     assert_missed(Safeguard::RetireDeleted, &[history::AS_IT_WAS]);
     assert_missed(Safeguard::RecordPermissions, &[history::NO_NEW_READER]);
     assert_missed(Safeguard::CheckPresentPermissions, &[history::NO_NEW_READER]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_bucket_that_loses_a_locked_version_or_reveals_a_private_one_is_found() {
+    assert_missed(Safeguard::KeepLocked, &[versions::KEPT]);
+    assert_missed(Safeguard::CheckVersionGate, &[versions::PRIVATE]);
 }
 
 #[test]

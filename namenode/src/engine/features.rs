@@ -6,7 +6,8 @@
 //! journal always replays with its original effect.
 
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{EntryCommand, entry_command};
+use doldam_proto::wire::object_command::Change as ObjectChange;
+use doldam_proto::wire::{EntryCommand, ObjectCommand, entry_command};
 
 use super::records::meta;
 use super::tables::{StoreError, Tables};
@@ -39,10 +40,21 @@ pub(crate) fn counts_entries(tables: &dyn Tables) -> Result<bool, StoreError> {
     Ok(meta::membership(tables)?.is_none_or(|group| group.feature_level >= 5))
 }
 
+fn has_versions(command: &ObjectCommand) -> bool {
+    let Some(ObjectChange::Configure(settings)) = &command.change else {
+        return matches!(
+            command.change,
+            Some(ObjectChange::Versioning(_) | ObjectChange::Version(_))
+        );
+    };
+    settings.lifecycle.iter().flat_map(|it| &it.rules).any(|rule| rule.noncurrent_after_ms != 0)
+}
+
 /// Returns the level that a group must have reached to apply `change`, and the name of the feature that needs it. It
 /// names every variant, so that a new one does not compile without a level.
-pub(crate) const fn required_level(change: &Change) -> (Level, &'static str) {
+pub(crate) fn required_level(change: &Change) -> (Level, &'static str) {
     match change {
+        Change::Object(command) if has_versions(command) => (Level::SafeDefaults, "S3 versioning"),
         Change::SetNodeMode(command) if command.deletes_key => {
             (Level::SafeDefaults, "forgetting the datanodes of a scaled set")
         }

@@ -36,6 +36,7 @@ mod tokens;
 mod totals;
 mod tree;
 mod uploads;
+mod versions;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +91,7 @@ fn check_all(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError
     directories::check(&state, tables, found)?;
     snapshots::check(&state, tables, found)?;
     past::check(&state, tables, found)?;
+    versions::check(&state, tables, found)?;
     owners::check(&state, tables, found)?;
     tokens::check(tables, found)?;
     format::check(tables, found)?;

@@ -22,6 +22,7 @@
 //! - The old values that snapshots need are saved in one place for all commands ([`snapshot::copy_on_write`]). A
 //!   directory cannot be deleted while it or a descendant has snapshots.
 //! - History is also written in one place ([`past`]). It keeps deleted inodes from garbage collection.
+//! - In a bucket with versioning, a deleted or replaced file stays linked, under a hidden name ([`versions`]).
 //! - Content summaries and quotas are also handled in one place ([`attributes::usage`]). A quota rejects only commands
 //!   that increase usage, never those that reduce it. The same holds for each user's usage ([`attributes::owners`]).
 //! - Renaming a directory may push its descendants past the limits on path length and depth. Renaming it back makes
@@ -50,6 +51,7 @@ pub(crate) mod security;
 pub(crate) mod snapshot;
 mod transaction;
 mod tree;
+pub(crate) mod versions;
 pub mod view;
 pub(crate) mod write;
 

@@ -23,6 +23,7 @@
 //! | `SnapshotRefs` | [`snapshot_refs`] | inode u64 | `KeptRecord` |
 //! | `Stripes` | [`stripes`] | kind u8, inode u64 | see there |
 //! | `Past`, `PastOf`, `PastQueue` | [`past`] | see there | `PastRecord`, `PastRecord`, nothing |
+//! | `Versions` | [`versions`] | bucket inode u64, key (UTF-8), a zero byte, inverted order u64 | inode u64 |
 //!
 //! A scan's visitor must not read from the tables being scanned, because the store may hold a lock during the scan.
 //!
@@ -61,6 +62,7 @@ pub(crate) mod stripes;
 pub(crate) mod tokens;
 pub(crate) mod totals;
 pub(crate) mod upload_keys;
+pub(crate) mod versions;
 pub(crate) mod xattrs;
 
 use std::ops::{Bound, ControlFlow};

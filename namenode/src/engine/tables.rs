@@ -68,11 +68,13 @@ pub enum Table {
     PastOf = 23,
     /// (queue, stamp, rank, inode id) -> nothing. Orders the rows for expiry.
     PastQueue = 24,
+    /// (inode id of a bucket, key, inverted order) -> inode id. Lists the noncurrent S3 versions and delete markers.
+    Versions = 25,
 }
 
 impl Table {
     /// The number of tables.
-    pub const COUNT: usize = 24;
+    pub const COUNT: usize = 25;
 
     /// All tables, in order of their numbers.
     pub const ALL: [Self; Self::COUNT] = [
@@ -100,6 +102,7 @@ impl Table {
         Self::Past,
         Self::PastOf,
         Self::PastQueue,
+        Self::Versions,
     ];
 
     /// Returns the table's index in [`ALL`](Self::ALL).

@@ -1,4 +1,4 @@
-//! The leader's sweeps for the files and uploads that [lifecycle rules](lifecycle) let expire.
+//! The leader's sweeps for the files, versions and uploads that [lifecycle rules](lifecycle) let expire.
 //!
 //! A sweep reads one page at a time, and acts as the user who set the rules, with that user's current groups. It
 //! measures ages with an [`AgeClock`], whose history is recorded once a directory has rules.
@@ -12,7 +12,11 @@ use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::object_command::Change as ObjectChange;
-use doldam_proto::wire::{AbortUpload, Caller, ExpireFile, Lifecycle, ObjectCommand, ObjectName};
+use doldam_proto::wire::version_command::Change as VersionChange;
+use doldam_proto::wire::{
+    AbortUpload, Caller, ExpireFile, Lifecycle, Noncurrent, ObjectCommand, ObjectName,
+    VersionCommand,
+};
 use doldam_runtime::clock::Clock;
 use futures::future::{join, join_all};
 use parking_lot::{Mutex, MutexGuard};
@@ -24,6 +28,7 @@ use crate::driver::Driver;
 use crate::engine::age_clock::{AgeClock, RECORD_EVERY_MS};
 use crate::engine::namespace::object::lifecycle;
 use crate::engine::namespace::restore_gate::RestoreGate;
+use crate::engine::namespace::versions::expiry;
 use crate::engine::namespace::view::{self, Walker};
 use crate::engine::records::meta;
 use crate::metrics::Method;
@@ -123,7 +128,7 @@ struct Sweep<'a> {
 
 impl Sweep<'_> {
     async fn run(mut self) {
-        let ended = self.files().await.and(self.uploads().await);
+        let ended = self.files().await.and(self.versions().await).and(self.uploads().await);
         let Self { path, expired, refused, cause, .. } = self;
         if expired > 0 {
             info!(%path, expired, "lifecycle rules removed files, or aborted uploads");
@@ -205,6 +210,33 @@ impl Sweep<'_> {
         }
     }
 
+    async fn versions(&mut self) -> Result<(), FsError> {
+        let mut after = Noncurrent { bucket_id: self.id.0, ..Noncurrent::default() };
+        loop {
+            let Lifecycle { rules, user, .. } = self.rules().await?;
+            let read =
+                self.sweeper.driver.read(|tables| expiry::page(tables, &after, PAGE_ENTRIES));
+            let page = read.await?;
+            let Some(last) = page.last().filter(|_| expiry::has_effect(&rules)) else {
+                return Ok(());
+            };
+            after = last.at.clone();
+            let mut due = Vec::new();
+            for version in page {
+                if version.has_expired(&rules, &*self.sweeper.sampled(self.ages)) {
+                    let name = ObjectName { bucket: self.path.to_string(), key: version.at.key };
+                    let change = ObjectChange::Version(VersionCommand {
+                        id: Some(version.id),
+                        bypasses_governance: false,
+                        change: Some(VersionChange::Expire(ExpireFile {})),
+                    });
+                    due.push(ObjectCommand { name: Some(name), change: Some(change) });
+                }
+            }
+            self.submit(&self.caller(&user).await?, due).await;
+        }
+    }
+
     async fn uploads(&mut self) -> Result<(), FsError> {
         let mut from = String::new();
         loop {
@@ -247,7 +279,11 @@ impl Sweep<'_> {
     async fn submit(&mut self, caller: &Caller, commands: Vec<ObjectCommand>) {
         let Sweeper { driver, who: CallerContext { audit, .. }, .. } = self.sweeper;
         let submit = |command: ObjectCommand| async move {
-            let is_file = matches!(command.change, Some(ObjectChange::ExpireFile(_)));
+            let method = match command.change {
+                Some(ObjectChange::ExpireFile(_)) => Method::Trash,
+                Some(ObjectChange::Version(_)) => Method::DeleteVersion,
+                _ => Method::AbortUpload,
+            };
             let begun = audit.as_ref().map(|audit| {
                 let origin = Origin {
                     user: caller.user.clone(),
@@ -256,14 +292,7 @@ impl Sweep<'_> {
                 };
                 let mut paths = Vec::new();
                 command.name.append_paths(&mut paths);
-                (
-                    audit,
-                    audit.begin_for(
-                        if is_file { Method::Trash } else { Method::AbortUpload },
-                        origin,
-                        paths,
-                    ),
-                )
+                (audit, audit.begin_for(method, origin, paths))
             });
             let outcome =
                 driver.submit(None, Some(caller.clone()), Change::Object(Box::new(command))).await;

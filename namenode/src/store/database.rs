@@ -361,6 +361,7 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
         Table::Past => "past",
         Table::PastOf => "past_of",
         Table::PastQueue => "past_queue",
+        Table::Versions => "versions",
     })
 }
 

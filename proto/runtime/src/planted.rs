@@ -130,6 +130,10 @@ pub enum Safeguard {
     RecordPermissions,
     /// A reader of history also needs the present permissions.
     CheckPresentPermissions,
+    /// A locked S3 version cannot be deleted or moved.
+    KeepLocked,
+    /// A reader of a noncurrent S3 version needs the permissions that its directories had.
+    CheckVersionGate,
 }
 
 impl Safeguard {
@@ -171,6 +175,8 @@ impl Safeguard {
         Self::RetireDeleted,
         Self::RecordPermissions,
         Self::CheckPresentPermissions,
+        Self::KeepLocked,
+        Self::CheckVersionGate,
     ];
 }
 

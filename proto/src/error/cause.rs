@@ -25,6 +25,10 @@ pub enum Cause {
     KerberosLoginEnded,
     /// A token or a Kerberos login attempted what only an access key may do.
     LimitedKey,
+    /// The S3 version is a delete marker.
+    DeleteMarker,
+    /// The change conflicts with the versioning of a bucket.
+    BucketState,
     /// A cause that this release does not know.
     #[serde(other)]
     Unknown,

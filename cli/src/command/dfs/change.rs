@@ -189,7 +189,8 @@ async fn remove(
         return Err(Failure::at(shown, "Cannot move your home directory to the trash"));
     }
     if uses_trash && !is_in_trash(path) {
-        return client.trash(path, is_recursive).await.map(Some).map_err(Failure::of(shown));
+        let moved = client.trash(path, is_recursive).await.map_err(Failure::of(shown))?;
+        return Ok(Some(moved).filter(|moved| moved != path));
     }
     let below = match status.below {
         None if call.has("safely") && status.is_dir() => {

@@ -27,7 +27,7 @@ impl OpenWrite {
         commits: Vec<BlockCommit>,
     ) -> Result<(FileStatus, u32), ClientError> {
         self.settled = true;
-        let object = self.object_end.as_ref().and_then(|end| end.get()).cloned();
+        let object = self.object_end.as_deref();
         let completed =
             self.inner.metadata.complete(self.inode, length, commits, object, &self.trace);
         completed.await.inspect_err(|error| self.settled = error.refusal().is_none())

@@ -80,6 +80,7 @@ impl OpenWrite {
         let part =
             Change::CreatePart(CreatePart { holder: inner.metadata.holder().to_owned(), ..part });
         let created = inner.metadata.change_object(name.clone(), part, &trace).await?;
+        let created = created.upload.unwrap_or_default();
         let block_bytes = BlockBytes::new(created.block_bytes)
             .ok_or_else(|| bad_answer(format!("block size {}", created.block_bytes)))?;
         let write = Self::new(

@@ -322,7 +322,7 @@ impl Shared {
             .count() as u32;
         let status = Some(file.status.clone().into());
         tables.files.insert(pending.path, file);
-        let response = wire::CompleteResponse { status, under_replicated_blocks };
+        let response = wire::CompleteResponse { status, under_replicated_blocks, version_id: 0 };
         self.keep(request.request.as_ref(), Outcome::Complete(response.clone()));
         Ok(response)
     }

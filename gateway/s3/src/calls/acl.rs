@@ -6,9 +6,11 @@ use doldam_client::{AclKind, AclScope, Permissions};
 use doldam_proto::object::ObjectPath;
 use doldam_proto::wire::CannedAcl;
 use doldam_proto::wire::object_command::Change;
+use doldam_proto::wire::version_command::Change as VersionChange;
 
 use super::{Call, Reply, empty};
 use crate::error::{Code, S3Error, not_implemented};
+use crate::version;
 use crate::xml::Document;
 
 const GROUPS: &str = "http://acs.amazonaws.com/groups/global/";
@@ -69,18 +71,22 @@ impl Call<'_> {
 
     pub(super) async fn set_acl(&self, body: &mut Body) -> Reply {
         let (document, _memory) = self.read_document(body, "AccessControlPolicy", false).await?;
-        self.open(&self.name, false, false).await?;
+        self.open_named(false, false).await?;
         let canned = self.canned_acl().await?;
         if document.is_some() || canned == CannedAcl::Unspecified {
             return Err(not_implemented("ACL documents; use a canned ACL, or `doldam setfacl`"));
         }
-        self.client().change_object(self.name.clone(), Change::SetAcl(canned.into())).await?;
+        if version::stored(&self.name.key, self.version)?.is_some() {
+            self.change_version(VersionChange::SetAcl(canned.into())).await?;
+        } else {
+            self.client().change_object(self.name.clone(), Change::SetAcl(canned.into())).await?;
+        }
         Ok(empty(StatusCode::OK))
     }
 
     pub(super) async fn get_acl(&self) -> Reply {
-        self.open(&self.name, false, false).await?;
-        let path = ObjectPath::of(&self.name)?.path;
+        self.open_named(false, false).await?;
+        let path = ObjectPath::of(&version::readable(&self.name, self.version)?)?.path;
         let status = self.client().stat(&path).await?;
         let acl = self.client().acl_of(path.as_str(), &status).await?;
         let all = if !self.user.is_authenticated || self.is_public().await? {

@@ -61,6 +61,11 @@ impl Call<'_> {
             self.read_document(body, "CreateBucketConfiguration", false).await?;
         configuration.map(|it| it.only(&["LocationConstraint"])).transpose()?;
         let path = &self.name.bucket;
+        let has_locks = self.is_set("x-amz-bucket-object-lock-enabled")?;
+        if has_locks {
+            self.require(Operation::PutBucketVersioning, &self.name)?;
+            self.require(Operation::PutObjectLockConfiguration, &self.name)?;
+        }
         let permissions = directory_mode(self.canned_acl().await?);
         let error = match self.client().create_bucket(path, permissions).await {
             Ok(()) => None,
@@ -79,6 +84,9 @@ impl Call<'_> {
                     .because(format!("{path} is a file, or a directory of another user")));
             }
         }
+        if has_locks {
+            Box::pin(self.enable_locks()).await?;
+        }
         let mut response = empty(StatusCode::OK);
         set(&mut response, "location", format_args!("/{}", self.bucket));
         Ok(response)
@@ -86,12 +94,9 @@ impl Call<'_> {
 
     pub(super) async fn describe_bucket(&self, operation: Operation) -> Reply {
         self.stat_bucket(&self.name).await?;
-        // An empty location stands for the default region, and an empty configuration for a bucket without versions.
+        // An empty location stands for the default region.
         let mut response = match operation {
             Operation::GetBucketLocation => Document::new("LocationConstraint").into_response(),
-            Operation::GetBucketVersioning => {
-                Document::new("VersioningConfiguration").into_response()
-            }
             _ => empty(StatusCode::OK),
         };
         set(&mut response, "x-amz-bucket-region", REGION);

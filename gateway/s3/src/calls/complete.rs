@@ -10,12 +10,14 @@ use doldam_client::objects::NewObject;
 use doldam_proto::limits::XATTR_VALUE_BYTES_MAX;
 use doldam_proto::object::{PARTS_MAX, etag};
 use doldam_proto::wire::{
-    Checksum, ContentTag, ObjectAttributes, ObjectEnd, Part, PartList, PartStatus, UploadStatus,
+    Checksum, ContentTag, ObjectAttributes, ObjectEnd, ObjectStatus, Part, PartList, PartStatus,
+    UploadStatus,
 };
 use doldam_runtime::tasks::run_blocking;
 use md5::{Digest, Md5};
 use prost::Message;
 
+use super::upload::Stored;
 use super::{Call, Reply};
 use crate::checksum::{self, Algorithm, Requested};
 use crate::conditions;
@@ -146,7 +148,7 @@ impl Call<'_> {
             upload_id: self.upload_id(),
             ..ContentTag::default()
         };
-        let tag = match self.join(listed, tag.clone()).await {
+        let stored = match self.join(listed, tag.clone()).await {
             // A retry succeeds as long as the object is the result of this upload.
             Err(error) if error.code == Code::NoSuchUpload => match self
                 .open(&self.name, false, false)
@@ -156,7 +158,8 @@ impl Call<'_> {
                     if (&object.tag.upload_id, &object.tag.md5) == (&tag.upload_id, &tag.md5)
                         && !tag.upload_id.is_empty() =>
                 {
-                    object.tag
+                    let ObjectStatus { modified_ms, version_id, .. } = object.status;
+                    Stored { tag: object.tag, modified_ms, version_id }
                 }
                 Err(failure)
                     if matches!(failure.code, Code::ServiceUnavailable | Code::InternalError) =>
@@ -168,6 +171,8 @@ impl Call<'_> {
             joined => joined?,
         };
         let mut document = Document::new("CompleteMultipartUploadResult");
+        document.headers = stored.version_header();
+        let tag = stored.tag;
         document
             .field("Location", format_args!("/{}/{}", self.bucket, encode_path(&self.name.key)));
         document
@@ -181,7 +186,7 @@ impl Call<'_> {
     }
 
     /// Creates the object, and returns its `tag` with the checksum added.
-    async fn join(&self, listed: &[Listed], mut tag: ContentTag) -> Result<ContentTag, S3Error> {
+    async fn join(&self, listed: &[Listed], mut tag: ContentTag) -> Result<Stored, S3Error> {
         let plan = self.plan(listed).await?;
         let length: u64 = plan.parts().map(|part| part.length).sum();
         if let Some(stated) = number_header::<u64>(self.headers(), "x-amz-mp-object-size")?
@@ -208,8 +213,9 @@ impl Call<'_> {
             permissions,
             ..NewObject::default()
         };
-        self.client().complete_upload(&object, (&plan.upload, &plan.parts), end).await?;
-        Ok(tag)
+        let stored =
+            self.client().complete_upload(&object, (&plan.upload, &plan.parts), end).await?;
+        Ok(Stored::of(tag, &stored))
     }
 
     /// Finds the stored part for each of the `listed` ones.

@@ -12,20 +12,22 @@ use doldam_proto::wire::CannedAcl;
 use doldam_proto::wire::{ContentTag, ObjectAttributes, ObjectEnd, ObjectName};
 
 use super::download::{Opened, read_failed};
-use super::upload::not_empty;
+use super::upload::{Stored, not_empty};
 use super::{Call, Reply};
 use crate::checksum::{self, Requested};
 use crate::conditions;
 use crate::error::{Code, S3Error};
-use crate::operation::{Operation, check_version};
+use crate::operation::Operation;
 use crate::payload::Expected;
 use crate::request::{Query, decode};
+use crate::version::{self, SOURCE_VERSION_ID};
 use crate::xml::Document;
 
 impl Call<'_> {
     pub(super) async fn copy_object(self) -> Reply {
         let (object, requested) = (self.new_object().await?, Requested::of(self.headers())?);
         let (name, source) = self.open_source().await?;
+        let shown = version::header(SOURCE_VERSION_ID, source.status.version_id, false);
         let replaces = |header| match self.header(header)? {
             None | Some("COPY") => Ok(false),
             Some("REPLACE") => Ok(true),
@@ -44,14 +46,18 @@ impl Call<'_> {
             return Err(Code::InvalidRequest
                 .because("an object can be copied to itself only to change its metadata"));
         }
-        let (new, old) = (self.attributes()?, &source.attributes);
+        let (new, old) = (self.attributes().await?, &source.attributes);
         let attributes = ObjectAttributes {
             headers: if has_headers { new.headers } else { old.headers.clone() },
             tags: if has_tags { new.tags } else { old.tags.clone() },
+            lock: new.lock,
             ..ObjectAttributes::default()
         };
-        self.keeping_alive(move |call| Box::pin(call.copy(source, object, attributes, requested)))
-            .await
+        let mut response = self
+            .keeping_alive(move |call| Box::pin(call.copy(source, object, attributes, requested)))
+            .await?;
+        response.headers_mut().extend(shown);
+        Ok(response)
     }
 
     async fn copy(
@@ -81,7 +87,7 @@ impl Call<'_> {
         let has_checksum = |wanted: checksum::Algorithm| {
             known.checksum.as_ref().is_some_and(|it| it.algorithm == wanted.name())
         };
-        let (tag, digest, modified_ms) = match &source.reader {
+        let (stored, digest) = match &source.reader {
             Some(reader)
                 if requested.value.is_none() && requested.algorithm.is_none_or(has_checksum) =>
             {
@@ -92,26 +98,25 @@ impl Call<'_> {
                 };
                 let is_conditional = object.conditions != doldam_proto::wire::Conditions::default();
                 let copied = self.client().copy_object(reader, &object, end).await;
-                let status = copied.map_err(|error| match S3Error::from(error) {
+                let copied = copied.map_err(|error| match S3Error::from(error) {
                     error if error.code == Code::PreconditionFailed && !is_conditional => {
                         Code::OperationAborted.because(error.message)
                     }
                     error => error,
                 })?;
-                (known, status.digest.map(|digest| digest.0), status.modified_ms)
+                (Stored::of(known, &copied), copied.status.digest.map(|digest| digest.0))
             }
             _ => {
                 let length = source.status.length;
                 let expected = Expected::copy(source.status.length, requested);
                 let mut body = self.read_source(source, 0..length).await?;
                 let writer = self.client().create_object(&object, Some(length)).await?;
-                let (tag, modified_ms) = self
-                    .store(writer, &mut body, expected, Some(attributes))
-                    .await
-                    .map_err(source_failed)?;
-                (tag, None, modified_ms)
+                let stored = self.store(writer, &mut body, expected, Some(attributes)).await;
+                (stored.map_err(source_failed)?, None)
             }
         };
+        document.headers = stored.version_header();
+        let Stored { tag, modified_ms, .. } = stored;
         document
             .time("LastModified", modified_ms)
             .etag(&etag(&digest.unwrap_or_default(), Some(&tag)));
@@ -124,7 +129,11 @@ impl Call<'_> {
     pub(super) async fn copy_part(self) -> Reply {
         let (_, source) = self.open_source().await?;
         let range = conditions::copied_range(self.headers(), source.status.length)?;
-        self.keeping_alive(move |call| Box::pin(call.copy_range(source, range))).await
+        let shown = version::header(SOURCE_VERSION_ID, source.status.version_id, false);
+        let mut response =
+            self.keeping_alive(move |call| Box::pin(call.copy_range(source, range))).await?;
+        response.headers_mut().extend(shown);
+        Ok(response)
     }
 
     async fn copy_range(&self, source: Opened, range: Range<u64>) -> Result<Document, S3Error> {
@@ -132,7 +141,7 @@ impl Call<'_> {
         let original = source.reader.as_ref().map(|reader| Original::of(reader).name);
         let mut body = self.read_source(source, range).await?;
         let writer = self.create_part(&mut expected, original).await?;
-        let (tag, modified_ms) =
+        let Stored { tag, modified_ms, .. } =
             self.store(writer, &mut body, expected, None).await.map_err(source_failed)?;
         let mut document = Document::new("CopyPartResult");
         document
@@ -148,7 +157,7 @@ impl Call<'_> {
         let (path, query) = header
             .split_once("?versionId=")
             .map_or((header, ""), |(path, _)| (path, &header[path.len() + 1..]));
-        check_version(Query::parse(query)?.get("versionId"))?;
+        let id = version::parse(Query::parse(query)?.get("versionId"))?;
         // Unlike in a request's own path, a plus stands for a space.
         let path = path.replace('+', " ");
         let path = decode(&path)?;
@@ -161,7 +170,7 @@ impl Call<'_> {
             Code::InvalidArgument.because("x-amz-copy-source must have the form BUCKET/KEY")
         })?;
         let name = self.gateway.name_of(bucket, key.to_owned())?;
-        self.require(Operation::GetObject, &name)?;
+        self.require_version(Operation::GetObject, &name, id)?;
         if !self.user.is_authenticated
             && name.bucket != self.name.bucket
             && self.headers().contains_key("origin")
@@ -170,7 +179,9 @@ impl Call<'_> {
                 .because("on an open cluster, a page cannot copy from another bucket"));
         }
         self.check_owner("x-amz-source-expected-bucket-owner", &name).await?;
-        let source = self.open(&name, true, false).await?;
+        let name = version::readable(&name, id)?;
+        let source = self.open(&name, true, false).await;
+        let source = source.map_err(|error| error.of_version(id.is_some()))?;
         if conditions::is_unmodified(self.headers(), "x-amz-copy-source-", &source.status)? {
             return Err(Code::PreconditionFailed
                 .because("the source does not meet the request's conditions"));

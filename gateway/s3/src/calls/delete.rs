@@ -1,16 +1,18 @@
-//! Deletes objects permanently, one or many at a time.
+//! Deletes objects or their versions, one or many at a time.
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use doldam_proto::object::ObjectPath;
+use doldam_proto::object::{ObjectPath, version_text};
 use doldam_proto::wire::object_command::Change;
-use doldam_proto::wire::{Conditions, ObjectName};
+use doldam_proto::wire::version_command::Change as VersionChange;
+use doldam_proto::wire::{Conditions, ObjectName, VersionOutcome};
 use futures::{StreamExt, stream};
 
-use super::{Call, Reply, empty};
+use super::{Call, Reply, empty, set};
 use crate::conditions;
 use crate::error::{Code, S3Error};
-use crate::operation::{Operation, check_version};
+use crate::operation::Operation;
+use crate::version::{self, DELETE_MARKER, VERSION_ID};
 use crate::xml::Document;
 use crate::xml::tree::{Element, malformed};
 
@@ -18,16 +20,25 @@ const KEYS_MAX: usize = 1000;
 /// The number of a request's deletions that run concurrently, and so share a sync of the journal.
 const CONCURRENT_KEYS: usize = 32;
 
+type Deleted = Result<Option<VersionOutcome>, S3Error>;
+
 impl Call<'_> {
     pub(super) async fn delete_object(&self) -> Reply {
-        self.delete(&self.name.key, conditions::of_change(self.headers())?).await?;
-        Ok(empty(StatusCode::NO_CONTENT))
+        let conditions = conditions::of_change(self.headers())?;
+        let mut response = empty(StatusCode::NO_CONTENT);
+        if let Some(version) = self.delete(&self.name.key, self.version, conditions).await? {
+            *response.headers_mut() = version::header(VERSION_ID, version.id, true);
+            if version.is_marker {
+                set(&mut response, DELETE_MARKER.as_str(), true);
+            }
+        }
+        Ok(response)
     }
 
-    /// Deletes one key. A missing key is an error only if the request expects a certain object.
-    async fn delete(&self, key: &str, conditions: Conditions) -> Result<(), S3Error> {
+    /// Deletes one key or version. A missing one is an error only if the request expects a certain object.
+    async fn delete(&self, key: &str, id: Option<u64>, conditions: Conditions) -> Deleted {
         let name = ObjectName { bucket: self.name.bucket.clone(), key: key.to_owned() };
-        self.require(Operation::DeleteObject, &name)?;
+        self.require_version(Operation::DeleteObject, &name, id)?;
         let must_exist = !conditions.if_match.is_empty();
         let deleting = async {
             self.check_readable(&name).await?;
@@ -35,11 +46,19 @@ impl Call<'_> {
             if ObjectPath::of(&name)?.path.has_snapshot() {
                 return Err(Code::AccessDenied.because("snapshots are read-only"));
             }
-            Ok(self.client().change_object(name.clone(), Change::Delete(conditions)).await?)
+            let change = match version::stored(key, id)? {
+                None => Change::Delete(conditions),
+                id => self.version_command(&name, id, VersionChange::Delete(conditions))?,
+            };
+            Ok(self.client().delete_object(name.clone(), change).await?)
         };
         match deleting.await.map_err(|error| error.under(&self.gateway.options.root)) {
-            Err(error) if error.code != Code::NoSuchKey || must_exist => Err(error),
-            Ok(_) | Err(_) => Ok(()),
+            Err(error)
+                if matches!(error.code, Code::NoSuchKey | Code::NoSuchVersion) && !must_exist =>
+            {
+                Ok(None)
+            }
+            deleted => deleted,
         }
     }
 
@@ -60,9 +79,13 @@ impl Call<'_> {
         let mut document = Document::new("DeleteResult");
         for (Named { key, version, .. }, result) in objects.iter().zip(results) {
             match result {
-                Ok(()) if is_quiet => continue,
-                Ok(()) => document.element("Deleted", |it| {
-                    _ = it.field("Key", key).optional("VersionId", *version);
+                Ok(_) if is_quiet => continue,
+                Ok(outcome) => document.element("Deleted", |it| {
+                    it.field("Key", key).optional("VersionId", *version);
+                    if let Some(marker) = outcome.filter(|outcome| outcome.is_marker) {
+                        it.field("DeleteMarker", true)
+                            .field("DeleteMarkerVersionId", version_text(marker.id));
+                    }
                 }),
                 Err(S3Error { code, message, .. }) => document.element("Error", |it| {
                     it.field("Key", key)
@@ -75,10 +98,10 @@ impl Call<'_> {
         Ok(document.into_response())
     }
 
-    async fn delete_named(&self, object: &Named<'_>) -> Result<(), S3Error> {
-        check_version(object.version)?;
+    async fn delete_named(&self, object: &Named<'_>) -> Deleted {
+        let id = version::parse(object.version)?;
         let if_match = object.etag.map_or_default(conditions::etags);
-        self.delete(object.key, Conditions { if_match, ..Conditions::default() }).await
+        self.delete(object.key, id, Conditions { if_match, ..Conditions::default() }).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use doldam_client::{ClientError, FileReader};
 use doldam_proto::wire::{Checksum, ContentTag, ObjectInfo, ObjectName, ObjectStatus, PartList};
@@ -12,9 +12,11 @@ use super::{Call, Reply, empty, set};
 use crate::checksum;
 use crate::conditions;
 use crate::error::{Code, S3Error};
+use crate::lock;
 use crate::metadata::{STORED, Tags, decode_headers, without_md5};
 use crate::request::number_header;
 use crate::scope::Scope;
+use crate::version::{self, VERSION_ID};
 use crate::xml::Document;
 
 const PARTS_PER_PAGE: u32 = 1000;
@@ -72,6 +74,21 @@ pub(super) fn read_failed(error: ClientError) -> S3Error {
 }
 
 impl Call<'_> {
+    /// Opens the version that the request names, or else the current one.
+    pub(super) async fn open_named(
+        &self,
+        with_data: bool,
+        with_parts: bool,
+    ) -> Result<Opened, S3Error> {
+        let name = version::readable(&self.name, self.version)?;
+        let opened = self.open(&name, with_data, with_parts).await;
+        opened.map_err(|error| error.of_version(self.version.is_some()))
+    }
+
+    pub(super) fn version_header(&self, object: &ObjectStatus) -> HeaderMap {
+        version::header(VERSION_ID, object.version_id, self.version.is_some())
+    }
+
     pub(super) async fn open(
         &self,
         name: &ObjectName,
@@ -99,7 +116,7 @@ impl Call<'_> {
 
     pub(super) async fn get_object(&self, with_data: bool) -> Reply {
         let number = self.part_number()?;
-        let object = self.open(&self.name, with_data, number.is_some()).await?;
+        let object = self.open_named(with_data, number.is_some()).await?;
         let mut response = self.described(&object)?;
         if conditions::is_unmodified(self.headers(), "", &object.status)? {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -184,6 +201,12 @@ impl Call<'_> {
         }
         set(&mut response, "etag", format_args!("\"{}\"", object.status.etag));
         set_modified(&mut response, &object.status);
+        response.headers_mut().extend(self.version_header(&object.status));
+        if !matches!(self.user.scope, Scope::Public) {
+            for (name, value) in object.attributes.lock.iter().flat_map(|it| lock::headers(**it)) {
+                set(&mut response, name, value);
+            }
+        }
         if !object.attributes.tags.is_empty() {
             set(
                 &mut response,
@@ -201,7 +224,7 @@ impl Call<'_> {
             .iter()
             .filter_map(|list| list.to_str().ok());
         let wanted: Vec<&str> = lists.flat_map(|list| list.split(',')).map(str::trim).collect();
-        let object = self.open(&self.name, false, wanted.contains(&"ObjectParts")).await?;
+        let object = self.open_named(false, wanted.contains(&"ObjectParts")).await?;
         conditions::is_unmodified(self.headers(), "", &object.status)?;
         let mut document = Document::new("GetObjectAttributesResponse");
         for name in wanted {
@@ -224,6 +247,7 @@ impl Call<'_> {
                 }
             };
         }
+        document.headers = self.version_header(&object.status);
         let mut response = document.into_response();
         set_modified(&mut response, &object.status);
         Ok(response)

@@ -34,7 +34,7 @@ impl Call<'_> {
         self,
         work: impl for<'c> FnOnce(&'c Call<'c>) -> BoxFuture<'c, Outcome> + Send + 'static,
     ) -> Reply {
-        let Self { gateway, parts, query, bucket, name, user, id } = self;
+        let Self { gateway, parts, query, bucket, name, version, user, id } = self;
         let gateway = Arc::clone(gateway);
         let parts = Parts::clone(parts);
         let request_id = id.to_owned();
@@ -46,6 +46,7 @@ impl Call<'_> {
                 query,
                 bucket,
                 name,
+                version,
                 user,
                 id: &request_id,
             };

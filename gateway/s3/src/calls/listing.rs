@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use data_encoding::BASE64URL_NOPAD;
 use doldam_proto::limits::LIST_ENTRIES_MAX;
+use doldam_proto::object::version_text;
 use doldam_proto::wire::{ListKeysRequest, ListKeysResponse, ObjectName, ObjectStatus};
 
 use super::{Call, Reply};
@@ -11,6 +12,7 @@ use crate::error::{Code, S3Error};
 use crate::operation::Operation;
 use crate::request::{Query, encode_path};
 use crate::scope::Scope;
+use crate::version;
 use crate::xml::Document;
 
 /// The parameters that all listings have.
@@ -55,6 +57,36 @@ impl<'q> Listing<'q> {
         document.optional("EncodingType", self.is_encoded.then_some("url"));
     }
 
+    fn add_object(
+        &self,
+        document: &mut Document,
+        object: &ObjectStatus,
+        is_version: bool,
+        has_owner: bool,
+    ) {
+        let name = match (is_version, object.is_delete_marker) {
+            (false, _) => "Contents",
+            (true, false) => "Version",
+            (true, true) => "DeleteMarker",
+        };
+        document.element(name, |entry| {
+            entry.field("Key", self.shown(&object.key));
+            if is_version {
+                entry.field("VersionId", version_text(object.version_id));
+                entry.field("IsLatest", !object.is_noncurrent);
+            }
+            // The time has whole seconds, like `Last-Modified`. Clients compare the two.
+            entry.time("LastModified", object.modified_ms / 1000 * 1000);
+            if !object.is_delete_marker {
+                entry.etag(&object.etag).field("Size", object.length);
+            }
+            if has_owner {
+                entry.user("Owner", &object.owner);
+            }
+            entry.optional("StorageClass", (!object.is_delete_marker).then_some("STANDARD"));
+        });
+    }
+
     pub(super) fn add_prefix(&self, document: &mut Document, prefix: &str) {
         document.element("CommonPrefixes", |group| _ = group.field("Prefix", self.shown(prefix)));
     }
@@ -64,9 +96,23 @@ impl Call<'_> {
     pub(super) async fn list_objects(&self, operation: Operation) -> Reply {
         let listing = Listing::of(&self.query, "max-keys")?;
         let (after, token) = (self.start_after(operation)?, self.query.get("continuation-token"));
-        let ListKeysResponse { entries, more } = self.keys(&listing, after.clone()).await?;
-        let next = entries.last().filter(|_| more).map(|last| last.key.as_str());
         let has_versions = operation == Operation::ListObjectVersions;
+        let marker =
+            self.query.get("version-id-marker").filter(|it| has_versions && !it.is_empty());
+        let first = ListKeysRequest {
+            name: Some(ObjectName {
+                bucket: self.name.bucket.clone(),
+                key: listing.prefix.to_owned(),
+            }),
+            delimiter: listing.delimiter.to_owned(),
+            start_after: after.clone(),
+            max_entries: listing.max,
+            with_versions: has_versions,
+            after_version: version::parse(marker)?,
+        };
+        let ListKeysResponse { entries, more } = self.keys(first).await?;
+        let last = entries.last().filter(|_| more);
+        let next = last.map(|last| last.key.as_str());
         let mut document =
             Document::new(if has_versions { "ListVersionsResult" } else { "ListBucketResult" });
         listing.describe(document.field("Name", &self.bucket), "MaxKeys", more);
@@ -83,9 +129,14 @@ impl Call<'_> {
                 );
             }
             Operation::ListObjectVersions => {
-                document.field("KeyMarker", listing.shown(&after)).field("VersionIdMarker", "");
+                document
+                    .field("KeyMarker", listing.shown(&after))
+                    .field("VersionIdMarker", marker.unwrap_or_default());
                 document.optional("NextKeyMarker", next.map(|key| listing.shown(key)));
-                document.optional("NextVersionIdMarker", next.map(|_| "null"));
+                document.optional(
+                    "NextVersionIdMarker",
+                    last.map(|last| version_text(last.version_id)),
+                );
             }
             _ => {
                 _ = document
@@ -96,24 +147,8 @@ impl Call<'_> {
         let wants_owners = operation != Operation::ListObjectsV2
             || self.query.get("fetch-owner").is_some_and(|it| it.eq_ignore_ascii_case("true"));
         let has_owners = wants_owners && !matches!(self.user.scope, Scope::Public);
-        for ObjectStatus { key, length, modified_ms, etag, owner, .. } in
-            entries.iter().filter(|entry| !entry.is_prefix)
-        {
-            document.element(if has_versions { "Version" } else { "Contents" }, |entry| {
-                entry.field("Key", listing.shown(key));
-                if has_versions {
-                    entry.field("VersionId", "null").field("IsLatest", true);
-                }
-                // The time has whole seconds, like `Last-Modified`. Clients compare the two.
-                entry
-                    .time("LastModified", modified_ms / 1000 * 1000)
-                    .etag(etag)
-                    .field("Size", length);
-                if has_owners {
-                    entry.user("Owner", owner);
-                }
-                entry.field("StorageClass", "STANDARD");
-            });
+        for object in entries.iter().filter(|entry| !entry.is_prefix) {
+            listing.add_object(&mut document, object, has_versions, has_owners);
         }
         for entry in entries.iter().filter(|entry| entry.is_prefix) {
             listing.add_prefix(&mut document, &entry.key);
@@ -142,25 +177,19 @@ impl Call<'_> {
     }
 
     /// Returns a full page. Some clients take a short one for the last.
-    async fn keys(
-        &self,
-        listing: &Listing<'_>,
-        after: String,
-    ) -> Result<ListKeysResponse, S3Error> {
-        let mut page = ListKeysResponse { entries: Vec::new(), more: listing.max > 0 };
-        if listing.max == 0 {
+    async fn keys(&self, first: ListKeysRequest) -> Result<ListKeysResponse, S3Error> {
+        let max = first.max_entries;
+        let mut page = ListKeysResponse { entries: Vec::new(), more: max > 0 };
+        if max == 0 {
             self.stat_bucket(&self.name).await?;
         }
-        while page.more && page.entries.len() < listing.max as usize {
-            let request = ListKeysRequest {
-                name: Some(ObjectName {
-                    bucket: self.name.bucket.clone(),
-                    key: listing.prefix.to_owned(),
-                }),
-                delimiter: listing.delimiter.to_owned(),
-                start_after: page.entries.last().map_or(&after, |last| &last.key).clone(),
-                max_entries: listing.max - page.entries.len() as u32,
-            };
+        while page.more && page.entries.len() < max as usize {
+            let mut request = first.clone();
+            if let Some(last) = page.entries.last() {
+                request.start_after.clone_from(&last.key);
+                request.after_version = Some(last.version_id);
+                request.max_entries -= page.entries.len() as u32;
+            }
             let ListKeysResponse { mut entries, more } = self.client().list_keys(request).await?;
             page.entries.append(&mut entries);
             page.more = more;

@@ -7,7 +7,7 @@ use axum::response::Response;
 use serde_json::json;
 
 use super::{Call, Reply};
-use crate::error::Code;
+use crate::error::{Code, not_implemented};
 use crate::operation::Operation;
 use crate::xml::Document;
 
@@ -36,11 +36,6 @@ impl Call<'_> {
         Ok(response)
     }
 
-    pub(super) async fn get_object_lock(&self) -> Reply {
-        self.open(&self.name, false, false).await?;
-        Err(Code::InvalidRequest.because("the bucket has no object lock configuration"))
-    }
-
     pub(super) async fn get_missing(&self, operation: Operation) -> Reply {
         self.stat_bucket(&self.name).await?;
         let absent = |code: Code| Err(code.because("the bucket has no such configuration"));
@@ -58,9 +53,6 @@ impl Call<'_> {
             Operation::GetBucketEncryption => {
                 absent(Code::ServerSideEncryptionConfigurationNotFoundError)
             }
-            Operation::GetObjectLockConfiguration => {
-                absent(Code::ObjectLockConfigurationNotFoundError)
-            }
             Operation::GetBucketReplication => absent(Code::ReplicationConfigurationNotFoundError),
             Operation::GetBucketWebsite => absent(Code::NoSuchWebsiteConfiguration),
             Operation::GetBucketLogging => empty("BucketLoggingStatus"),
@@ -76,7 +68,7 @@ impl Call<'_> {
             Operation::GetBucketIntelligentTiering => {
                 list("ListBucketIntelligentTieringConfigurationsOutput")
             }
-            _ => absent(Code::NoSuchConfiguration),
+            _ => Err(not_implemented(operation.name())),
         }
     }
 }

@@ -67,7 +67,7 @@ impl Call<'_> {
                 (None, None) => None,
             };
         let create = CreateUpload {
-            attributes: Some(self.attributes()?),
+            attributes: Some(self.attributes().await?),
             checksum: checksum.clone(),
             canned: object.canned.into(),
             ..CreateUpload::default()

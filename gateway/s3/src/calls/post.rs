@@ -6,7 +6,6 @@ use axum::response::Response;
 use doldam_proto::object::etag;
 use doldam_runtime::http::Transport;
 
-use super::upload::stored;
 use super::{Call, Reply, set};
 use crate::form::Form;
 use crate::request::{encode, encode_path};
@@ -17,9 +16,9 @@ impl Call<'_> {
         let mut expected = self.expected(body)?;
         expected.lengths = form.lengths;
         let host = self.header("host")?.unwrap_or_default();
-        let tag = self.store_object(body, expected).await?;
+        let stored = self.store_object(body, expected).await?;
 
-        let etag = etag(&[], Some(&tag));
+        let etag = etag(&[], Some(&stored.tag));
         let is_encrypted =
             self.parts.extensions.get::<Transport>().is_some_and(|it| it.is_encrypted);
         let scheme = if is_encrypted { "https" } else { "http" };
@@ -58,7 +57,7 @@ impl Call<'_> {
             (None, _) => StatusCode::NO_CONTENT,
         };
         *response.status_mut() = status;
-        response.headers_mut().extend(stored(&tag).into_parts().0.headers);
+        response.headers_mut().extend(stored.response().into_parts().0.headers);
         set(&mut response, "location", location);
         Ok(response)
     }

@@ -4,17 +4,23 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use doldam_client::{FsError, XattrMode};
 use doldam_proto::object::{ObjectPath, TAGS_XATTR};
+use doldam_proto::wire::ObjectInfo;
+use doldam_proto::wire::version_command::Change as VersionChange;
 
 use super::{Call, Reply, empty};
-use crate::error::Code;
+use crate::error::{Code, S3Error};
 use crate::metadata::{BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags};
+use crate::version;
 use crate::xml::Document;
 use crate::xml::tree::malformed;
 
 impl Call<'_> {
     pub(super) async fn get_tags(&self) -> Reply {
         self.check_readable(&self.name).await?;
-        let attributes = self.client().stat_object(self.name.clone(), false).await?.attributes;
+        let found =
+            self.client().stat_object(version::readable(&self.name, self.version)?, false).await;
+        let ObjectInfo { status, attributes, .. } =
+            found.map_err(|error| S3Error::from(error).of_version(self.version.is_some()))?;
         let Tags(tags) = Tags::decode(
             &attributes
                 .ok_or_else(|| Code::AccessDenied.because("the bucket is not readable"))?
@@ -29,6 +35,7 @@ impl Call<'_> {
                 set.element("Tag", |tag| _ = tag.field("Key", key).field("Value", value));
             }
         });
+        document.headers = self.version_header(&status.unwrap_or_default());
         Ok(document.into_response())
     }
 
@@ -45,9 +52,11 @@ impl Call<'_> {
                 Tags::of_document(&document.ok_or_else(|| malformed("the body is empty"))?, max)?;
         }
         // The path may also be a directory that is not an object.
-        self.open(&self.name, false, false).await?;
+        let object = self.open_named(false, false).await?;
         let path = ObjectPath::of(&self.name)?.path;
-        if tags.0.is_empty() {
+        if version::stored(&self.name.key, self.version)?.is_some() {
+            self.change_version(VersionChange::SetTags(tags.encode())).await?;
+        } else if tags.0.is_empty() {
             match self.client().remove_xattr(path.as_str(), TAGS_XATTR).await {
                 Err(error) if matches!(error.refusal(), Some(FsError::XattrRefused { .. })) => {} // It had no tags.
                 removed => removed?,
@@ -57,6 +66,8 @@ impl Call<'_> {
                 .set_xattr(path.as_str(), TAGS_XATTR, tags.encode(), XattrMode::default())
                 .await?;
         }
-        Ok(empty(status))
+        let mut response = empty(status);
+        *response.headers_mut() = self.version_header(&object.status);
+        Ok(response)
     }
 }

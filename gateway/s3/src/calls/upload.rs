@@ -1,10 +1,10 @@
 //! Stores the body of a request as an object, or as a part of one.
 
 use axum::body::Body;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use doldam_client::Permissions;
-use doldam_client::objects::{NewObject, ObjectWriter};
+use doldam_client::objects::{NewObject, ObjectWriter, StoredObject};
 use doldam_proto::limits::NAME_BYTES_MAX;
 use doldam_proto::object::{ObjectPath, etag};
 use doldam_proto::path::SNAPSHOT_DIR;
@@ -22,24 +22,54 @@ use crate::error::{Code, S3Error};
 use crate::metadata::{Tags, encode_headers};
 use crate::operation::Operation;
 use crate::payload::Expected;
+use crate::version::{self, VERSION_ID};
 
 /// S3's limit on the length of a key. Longer paths that other clients have created can still be read.
 const KEY_BYTES_MAX: usize = 1024;
 
+/// An object or a part that was just stored.
+pub(super) struct Stored {
+    pub(super) tag: ContentTag,
+    pub(super) modified_ms: u64,
+    pub(super) version_id: u64,
+}
+
+impl Stored {
+    pub(super) fn of(tag: ContentTag, object: &StoredObject) -> Self {
+        Self { tag, modified_ms: object.status.modified_ms, version_id: object.version_id }
+    }
+
+    pub(super) fn version_header(&self) -> HeaderMap {
+        version::header(VERSION_ID, self.version_id, false)
+    }
+
+    /// Returns the response to its upload.
+    pub(super) fn response(&self) -> Response {
+        let mut response = empty(StatusCode::OK);
+        *response.headers_mut() = self.version_header();
+        set(&mut response, "etag", format_args!("\"{}\"", etag(&[], Some(&self.tag))));
+        if let Some(checksum) = &self.tag.checksum {
+            set(&mut response, &checksum::header_name(checksum), checksum::value_text(checksum, 0));
+            set(&mut response, checksum::TYPE_HEADER, checksum::type_name(checksum));
+        }
+        response
+    }
+}
+
 impl Call<'_> {
     pub(super) async fn put_object(&self, body: &mut Body) -> Reply {
         let expected = self.expected_upload(body)?;
-        Ok(stored(&self.store_object(body, expected).await?))
+        Ok(self.store_object(body, expected).await?.response())
     }
 
-    /// Stores `body` under the request's key, and returns its hashes.
+    /// Stores `body` under the request's key.
     pub(super) async fn store_object(
         &self,
         body: &mut Body,
         expected: Expected,
-    ) -> Result<ContentTag, S3Error> {
+    ) -> Result<Stored, S3Error> {
         let object = self.new_object().await?;
-        let attributes = self.attributes()?;
+        let attributes = self.attributes().await?;
         if self.name.key.ends_with('/') {
             let (_, tag) =
                 self.read_body(body, expected, 0).await.map_err(|error| match error.code {
@@ -47,16 +77,16 @@ impl Call<'_> {
                     _ => error,
                 })?;
             self.put_marker(object, attributes).await?;
-            return Ok(tag);
+            return Ok(Stored { tag, modified_ms: 0, version_id: 0 });
         }
         let writer = self.client().create_object(&object, expected.length).await?;
-        Ok(self.store(writer, body, expected, Some(attributes)).await?.0)
+        self.store(writer, body, expected, Some(attributes)).await
     }
 
     pub(super) async fn upload_part(&self, body: &mut Body) -> Reply {
         let mut expected = self.expected_upload(body)?;
         let writer = self.create_part(&mut expected, None).await?;
-        Ok(stored(&self.store(writer, body, expected, None).await?.0))
+        Ok(self.store(writer, body, expected, None).await?.response())
     }
 
     fn expected_upload(&self, body: &Body) -> Result<Expected, S3Error> {
@@ -101,26 +131,26 @@ impl Call<'_> {
         Ok(writer)
     }
 
-    /// Writes a body, and stores it if it is as `expected`. Returns its hashes and its modification time.
+    /// Writes a body, and stores it if it is as `expected`.
     pub(super) async fn store(
         &self,
         mut writer: ObjectWriter,
         body: &mut Body,
         expected: Expected,
         attributes: Option<ObjectAttributes>,
-    ) -> Result<(ContentTag, u64), S3Error> {
+    ) -> Result<Stored, S3Error> {
         let verdict = expected.decode(body, &self.gateway.hashing_threads);
         let mut upload = self.receive(body);
         match verdict.after(upload.write_to(&mut writer.file, |_| {}).await) {
             Ok(tag) => {
-                let report = writer
+                let object = writer
                     .close(ObjectEnd {
                         tag: Some(tag.clone()),
                         attributes,
                         adopted_parts: Vec::new(),
                     })
                     .await?;
-                Ok((tag, report.status.modified_ms))
+                Ok(Stored::of(tag, &object))
             }
             Err(error) => {
                 // Respond only afterwards, so that the client's next request finds no trace of this one.
@@ -174,28 +204,18 @@ impl Call<'_> {
         })
     }
 
-    /// Returns the headers, the user metadata and the tags that the request gives its object.
-    pub(super) fn attributes(&self) -> Result<ObjectAttributes, S3Error> {
+    /// Returns the headers, the user metadata, the tags and the lock that the request gives its object.
+    pub(super) async fn attributes(&self) -> Result<ObjectAttributes, S3Error> {
         let headers = encode_headers(self.headers())?;
         let tags = Tags::of_header(self.headers())?.encode();
         if !tags.is_empty() {
             self.require(Operation::PutObjectTagging, &self.name)?;
         }
-        Ok(ObjectAttributes { headers, tags, ..ObjectAttributes::default() })
+        let lock = self.requested_lock().await?;
+        Ok(ObjectAttributes { headers, tags, lock, ..ObjectAttributes::default() })
     }
 }
 
 pub(super) fn not_empty() -> S3Error {
     Code::InvalidArgument.because("a key that ends with a slash is a directory, and must be empty")
-}
-
-/// Returns the response to an upload with this `tag`.
-pub(super) fn stored(tag: &ContentTag) -> Response {
-    let mut response = empty(StatusCode::OK);
-    set(&mut response, "etag", format_args!("\"{}\"", etag(&[], Some(tag))));
-    if let Some(checksum) = &tag.checksum {
-        set(&mut response, &checksum::header_name(checksum), checksum::value_text(checksum, 0));
-        set(&mut response, checksum::TYPE_HEADER, checksum::type_name(checksum));
-    }
-    response
 }

@@ -80,7 +80,9 @@ pub(super) async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
         client.delete(&path, options.recursive).await?;
     } else {
         let moved = client.trash(&path, options.recursive).await?;
-        return Ok(Json(json!({ "trash_path": moved.as_str() })).into_response());
+        if moved != path {
+            return Ok(Json(json!({ "trash_path": moved.as_str() })).into_response());
+        }
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -169,7 +169,7 @@ async fn restore(client: &Client, moment: &Moment) -> Result<Option<String>, Cli
 }
 
 /// Reads a file, or returns `None` if that is refused as expected.
-async fn read(
+pub(super) async fn read(
     client: &Client,
     path: &str,
     is_expected: fn(&FsError) -> bool,

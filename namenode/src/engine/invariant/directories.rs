@@ -7,7 +7,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::{DirectoryTotals, TotalsRecord};
 
 use super::{Findings, Snapshot};
-use crate::engine::namespace::attributes::usage::{add, contribution, listed_in};
+use crate::engine::namespace::attributes::usage::{add, contribution, shown_in};
 use crate::engine::records::{CONTINUE, meta, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -34,7 +34,7 @@ pub(super) fn check(
         }
     }
     let mut entries: BTreeMap<InodeId, u64> = BTreeMap::new();
-    for directory in state.inodes.values().filter_map(listed_in) {
+    for directory in state.inodes.values().filter_map(shown_in) {
         *entries.entry(directory).or_default() += 1;
     }
     let (mut snapshottable, mut indexed) = (BTreeMap::new(), BTreeMap::new());

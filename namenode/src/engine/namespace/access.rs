@@ -14,11 +14,12 @@ mod moment;
 mod needs;
 pub mod rules;
 mod tree;
+pub(super) mod version;
 pub(in crate::engine) mod visibility;
 
 use doldam_proto::FsError;
 use doldam_proto::id::{ClientId, InodeId};
-use doldam_proto::object::ObjectPath;
+use doldam_proto::object::{ObjectPath, VersionPath};
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::command::Change;
@@ -125,7 +126,7 @@ pub(crate) fn find_by_id(
     id: InodeId,
 ) -> Result<Option<FsPath>, StoreError> {
     let path = view::path_of(tables, id)?.and_then(|path| FsPath::parse(&path).ok());
-    let Some(path) = path else { return Ok(None) };
+    let Some(path) = path.filter(|path| VersionPath::of(path).is_none()) else { return Ok(None) };
     let record = inodes::require(tables, id)?;
     let mut unknown = std::iter::successors(path.parent(), FsPath::parent)
         .filter(|_| record.owner != caller.user);
@@ -312,6 +313,7 @@ impl ChangeCheck<'_> {
             ObjectChange::PutMarker(_) => {
                 (&name.path, &[Operation::AddWithParents, Operation::SetXattr])
             }
+            ObjectChange::Version(version) => return self.version(&name, version),
             ObjectChange::Delete(conditions) if object::compares_etags(Some(conditions)) => {
                 (&name.path, &[Operation::Delete, Operation::CompareDigest])
             }
@@ -323,7 +325,7 @@ impl ChangeCheck<'_> {
                 let what = "allow public reads".to_owned();
                 return Err(FsError::SuperuserOnly { user: self.caller.user.clone(), what }.into());
             }
-            ObjectChange::Configure(_) => {
+            ObjectChange::Configure(_) | ObjectChange::Versioning(_) => {
                 (&name.bucket, &[Operation::SetAttributes, Operation::SetDefaults])
             }
             ObjectChange::DeleteBucket(_) => (&name.bucket, &[Operation::Delete]),
@@ -333,6 +335,9 @@ impl ChangeCheck<'_> {
             ObjectChange::AbortUpload(_) | ObjectChange::ExpireUploads(_) => (&name.bucket, &[]),
         };
         let target = self.target(path)?;
+        if matches!(change, ObjectChange::Delete(_)) {
+            self.delete_marker(&name, &target)?;
+        }
         operations.iter().try_for_each(|operation| self.meets(*operation, &target))
     }
 

@@ -17,7 +17,7 @@ use super::write::{
 };
 use super::{
     Applied, NamespaceError, crowding, erasure, format, garbage, hadoop, object, past,
-    restore_gate, retry_cache, safe_mode, security,
+    restore_gate, retry_cache, safe_mode, security, versions,
 };
 use crate::engine::features::Rules;
 use crate::engine::records;
@@ -99,11 +99,12 @@ fn outcome_and_changes(
     txn.trees = trees;
     safe_mode::check(&txn, change)?;
     txn.authorize(Protocol::Native, |check| check.change(change))?;
-    let kind = dispatch(&mut txn, change)?;
+    let mut kind = dispatch(&mut txn, change)?;
+    versions::settle::settle(&mut txn, &mut kind)?;
     // Abandoning a write and deleting are exempt from quotas.
     let gives_up =
         matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_))
-            || object::only_frees(change)
+            || (object::only_frees(change) && !txn.versions.only_adds_marker)
             || entry::adds_nothing(change)
             || txn.rewrites_tail;
     let ignores_quotas = command.request.as_ref().is_some_and(|request| request.ignores_quotas)

@@ -28,6 +28,7 @@ use super::snapshot::versions::Versions;
 use super::snapshot::visibility::{SnapshotRange, VisibilityResolver};
 use super::snapshot::{deleted_open_files, mirrored};
 use super::transaction::Transaction;
+use super::versions;
 use super::write::block::remove;
 use super::write::lease::abort_write;
 use super::{NamespaceError, erasure, past};
@@ -264,6 +265,7 @@ fn collect_directory(
     }
     if *left > 0 {
         past::record::end_walk(txn, id)?;
+        versions::retire::end_walk(txn, id)?;
     }
     Ok(())
 }
@@ -275,9 +277,11 @@ fn collectable_entries(
     directory: InodeId,
     names: Vec<(String, InodeId)>,
 ) -> Result<Vec<(String, InodeId, InodeRecord)>, StoreError> {
-    // Only an unlinked file can leave its owner's quota, or enter history.
+    // Only an unlinked file can leave its owner's quota, enter history, or become a version.
+    let above = inodes::require(&txn.set, directory)?;
     let waits = is_kept(txn, directory)?
-        && past::ending(&inodes::require(&txn.set, directory)?).is_none()
+        && past::ending(&above).is_none()
+        && versions::place_of(&above).is_none()
         && !mirrored::keep_alone(txn, directory)?;
     let mut resolver = VisibilityResolver::new(&txn.set);
     let mut found = Vec::new();

@@ -25,15 +25,17 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::object_command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::pending_object::Kind as State;
+use doldam_proto::wire::version_command::Change as VersionChange;
 use doldam_proto::wire::{
     Checksum, Conditions, ContentTag, FileRecord, NewObject, ObjectAttributes, ObjectCommand,
-    ObjectEnd, ObjectStart, PendingObject, PendingWrite,
+    ObjectEnd, ObjectStart, PendingObject, PendingWrite, VersionCommand,
 };
 
 use super::NamespaceError;
 use super::attributes::xattr;
 use super::resolve::{lookup_if_exists, not_found, parse};
 use super::transaction::Transaction;
+use super::versions::{bucket, commands, locks};
 use super::write::lease::Write;
 use crate::engine::records::inodes;
 use crate::engine::tables::Tables;
@@ -51,7 +53,9 @@ pub(super) fn apply(
     let name = || Target::find(&txn.set, command.name.as_ref());
     match change {
         Change::PutMarker(put) => name().and_then(|it| directory::put_marker(txn, &it, put)),
-        Change::Delete(conditions) => name().and_then(|it| directory::delete(txn, &it, conditions)),
+        Change::Delete(conditions) => {
+            name().and_then(|it| commands::delete_key(txn, &it, conditions))
+        }
         Change::DeleteBucket(_) => name().and_then(|it| directory::delete_bucket(txn, &it)),
         Change::CreateUpload(create) => name().and_then(|it| upload::create(txn, &it, create)),
         Change::CreatePart(create) => name().and_then(|it| part::create(txn, &it, create)),
@@ -62,10 +66,12 @@ pub(super) fn apply(
         Change::SetAcl(canned) => name().and_then(|it| settings::set_acl(txn, &it, *canned)),
         Change::Configure(new) => name().and_then(|it| settings::configure(txn, &it, new)),
         Change::ExpireFile(_) => name().and_then(|it| lifecycle::expire(txn, &it)),
+        Change::Versioning(new) => name().and_then(|it| bucket::configure(txn, &it, new)),
+        Change::Version(change) => name().and_then(|it| commands::apply(txn, &it, change)),
     }
 }
 
-/// Whether `change` deletes an object, a bucket or an upload.
+/// Whether `change` deletes an object, a version, a bucket or an upload.
 pub(super) fn only_frees(change: &doldam_proto::wire::command::Change) -> bool {
     let doldam_proto::wire::command::Change::Object(command) = change else { return false };
     matches!(
@@ -75,6 +81,10 @@ pub(super) fn only_frees(change: &doldam_proto::wire::command::Change) -> bool {
                 | Change::DeleteBucket(_)
                 | Change::AbortUpload(_)
                 | Change::ExpireFile(_)
+                | Change::Version(VersionCommand {
+                    change: Some(VersionChange::Delete(_) | VersionChange::Expire(_)),
+                    ..
+                })
         )
     )
 }
@@ -271,6 +281,12 @@ pub(crate) fn describe(
     }
     write.inode.xattr_count =
         put_attributes(txn, write.id, write.inode.xattr_count, end.attributes.as_ref())?;
+    if let Some(lock) = end.attributes.as_ref().and_then(|it| it.lock.as_deref())
+        && let Some(State::Object(object)) = state(&write.pending)
+    {
+        let (bucket, is_multipart) = (InodeId(object.bucket_id), object.upload_inode != 0);
+        locks::request(txn, bucket, &mut write.inode, *lock, is_multipart)?;
+    }
     Ok(())
 }
 
@@ -295,18 +311,19 @@ fn put_attributes(
     mut count: u32,
     attributes: Option<&ObjectAttributes>,
 ) -> Result<u32, NamespaceError> {
-    let ObjectAttributes { headers, tags, parts } = attributes.cloned().unwrap_or_default();
+    let ObjectAttributes { headers, tags, parts, .. } = attributes.cloned().unwrap_or_default();
     for (name, value) in [(HEADERS_XATTR, headers), (TAGS_XATTR, tags), (PARTS_XATTR, parts)] {
-        if value.len() > XATTR_VALUE_BYTES_MAX {
-            return Err(invalid(
-                name,
-                &format!("exceeds the limit of {XATTR_VALUE_BYTES_MAX} bytes"),
-            )
-            .into());
-        }
-        count = xattr::replace(txn, id, count, name, Some(value).filter(|it| !it.is_empty()))?;
+        count = xattr::replace(txn, id, count, name, attribute(name, value)?)?;
     }
     Ok(count)
+}
+
+/// Checks the `value` of the attribute `name`. An empty one stands for none.
+pub(super) fn attribute(name: &str, value: Bytes) -> Result<Option<Bytes>, FsError> {
+    if value.len() > XATTR_VALUE_BYTES_MAX {
+        return Err(invalid(name, &format!("exceeds the limit of {XATTR_VALUE_BYTES_MAX} bytes")));
+    }
+    Ok(Some(value).filter(|it| !it.is_empty()))
 }
 
 #[cfg(test)]

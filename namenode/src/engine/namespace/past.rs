@@ -78,6 +78,6 @@ fn counters<'t>(txn: &'t mut Transaction<'_>) -> &'t mut PastCounters {
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
-mod testing;
+pub(super) mod testing;
 #[cfg(test)]
 mod tests;

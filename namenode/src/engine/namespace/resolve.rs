@@ -10,7 +10,7 @@ use doldam_proto::limits::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::{ExpectedInodes, InodeRecord};
 
-use super::NamespaceError;
+use super::{NamespaceError, versions};
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -149,8 +149,8 @@ pub(super) fn ascend(
     if id == ROOT_INODE {
         return Ok(AncestorPath::Path("/".to_owned()));
     }
-    let mut names = vec![record.name.clone()];
-    let mut path_bytes = record.name.len() + 1;
+    let mut names = vec![versions::shown_name(record)];
+    let mut path_bytes = names[0].len() + 1;
     let mut parent = InodeId(record.parent_id);
     while parent != ROOT_INODE && parent.0 != 0 {
         let record = inodes::require(tables, parent)?;

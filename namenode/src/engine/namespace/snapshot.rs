@@ -17,6 +17,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::limits::SNAPSHOTS_MAX;
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::snapshot_command::Change as SnapshotChange;
 use doldam_proto::wire::{
@@ -245,6 +246,9 @@ fn names_a_snapshot(change: &Change) -> bool {
         && let Some(hadoop_command::Change::RenameSnapshot(_)) = command.change
     {
         return true;
+    }
+    if let Change::Object(command) = change {
+        return matches!(command.change, Some(ObjectChange::Version(_)));
     }
     matches!(hadoop::common(change), Change::DeleteSnapshot(_) | Change::Snapshot(_))
 }

@@ -14,6 +14,7 @@ use super::NamespaceError;
 use super::access::{ChangeCheck, Protocol, TreeChecks};
 use super::attributes::acl;
 use super::snapshot::deleted_open_files;
+use super::versions;
 use crate::engine::features::Rules;
 use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
@@ -36,7 +37,8 @@ pub(crate) struct Transaction<'a> {
     pub(super) rewrites_tail: bool,
     /// Whether the new file overwrites an existing one, and so needs no name quota.
     pub(super) replaces_file: bool,
-    /// Whether a file needs name quota after all, because the file that it was to overwrite was moved or deleted.
+    /// Whether a file needs name quota after all, because the file that it was to overwrite was moved or deleted,
+    /// or stays as a version.
     pub(super) overwrite_target_gone: bool,
     /// The inode that holds the blocks that this command truncated, in case snapshots contain them.
     pub(super) detached_blocks_inode: Option<InodeId>,
@@ -46,6 +48,8 @@ pub(crate) struct Transaction<'a> {
     pub(super) stamp: Option<u64>,
     /// The file of which this command keeps a version in history.
     pub(super) versioned_file: Option<InodeId>,
+    /// What this command does to S3 versions.
+    pub(super) versions: versions::Effects,
     /// Changes to the totals of directories and their ancestors that do not follow from changed inodes.
     pub(super) added_below: Vec<(InodeId, DirectoryTotals)>,
     /// The progress of the permission checks of whole trees, if they may take several turns.
@@ -95,6 +99,7 @@ impl<'a> Transaction<'a> {
             shortened_file: None,
             stamp: None,
             versioned_file: None,
+            versions: versions::Effects::default(),
             added_below: Vec::new(),
             trees: None,
             is_replay,
@@ -240,12 +245,15 @@ impl<'a> Transaction<'a> {
     }
 
     /// Queues an unreachable inode for garbage collection, and takes the lease from its writer. The caller must remove
-    /// its directory entry or path reservation.
+    /// its directory entry or path reservation. In a bucket with versioning, a file becomes a version instead.
     pub(super) fn discard(
         &mut self,
         id: InodeId,
         mut record: InodeRecord,
     ) -> Result<(), NamespaceError> {
+        if versions::retire::keep(self, id, &mut record)? {
+            return Ok(());
+        }
         if deleted_open_files::recover(self, id, &record)? {
             record = inodes::require(&self.set, id)?;
         } else if let Some(file) = &mut record.file

@@ -23,6 +23,8 @@ mod totals;
 mod trash;
 pub(crate) mod undo;
 mod uploads;
+mod version_list;
+pub(super) mod version_path;
 mod walk;
 mod writes;
 
@@ -55,6 +57,7 @@ pub use totals::{Totals, cluster_id, totals, totals_are_kept};
 pub use trash::{Deleted, TrashPage, trash_page};
 pub(crate) use trash::{original_paths, trash_page_of};
 pub(crate) use uploads::{uploads, uploads_below};
+pub(crate) use version_list::versions;
 pub use walk::{WalkCursor, WalkSlice, Walker, walk, walk_after};
 pub use writes::{
     BlockState, Floor, Recovering, Tail, WriteView, WritingBlock, block_state, in_recovery,

@@ -192,7 +192,7 @@ pub(crate) fn names(
 ) -> Result<BTreeSet<String>, StoreError> {
     let mut names = BTreeSet::new();
     let prefix = directory.0.to_be_bytes();
-    let from = name_key(directory, after, u64::MAX);
+    let from = name_key(directory, children::shown_after(after), u64::MAX);
     scan(tables, Table::Past, &prefix, Bound::Excluded(&from), &mut |rest, _| {
         let name = rest.len().checked_sub(END_BYTES).map(|end| std::str::from_utf8(&rest[..end]));
         let name = name.and_then(Result::ok).ok_or_else(|| damaged(Table::Past, "a bad name"))?;

@@ -84,7 +84,7 @@ impl Locator {
             let object = bucket.as_ref().map(|bucket| {
                 access::check(tables, &caller, Protocol::Native, Operation::Stat, &path)?;
                 view::object(tables, &path, false, false)
-                    .map_err(|error| view::explain_missing(tables, bucket, error))
+                    .map_err(|error| view::explain_missing(tables, &caller, bucket, &path, error))
             });
             let object = object.transpose()?.map(|(info, _)| Box::new(info));
             let allowed = access::check(tables, &caller, Protocol::Native, Operation::Read, &path);

@@ -5,7 +5,8 @@ use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::object_command::Change as ObjectChange;
-use doldam_proto::wire::{self, Caller, ObjectName, outcome};
+use doldam_proto::wire::version_command::Change as VersionChange;
+use doldam_proto::wire::{self, Caller, ObjectName, VersionCommand, outcome};
 
 use super::catch_up::IfUnknown;
 use super::files::Files;
@@ -36,7 +37,15 @@ pub(in crate::rpc) fn method_of(request: &wire::ChangeObjectRequest) -> Method {
         Some(ObjectChange::CreatePart(_)) => Method::CreatePart,
         Some(ObjectChange::AbortUpload(_) | ObjectChange::ExpireUploads(_)) => Method::AbortUpload,
         Some(ObjectChange::SetAcl(_)) => Method::ChangeAcl,
-        Some(ObjectChange::Configure(_)) => Method::ConfigureBucket,
+        Some(ObjectChange::Configure(_) | ObjectChange::Versioning(_)) => Method::ConfigureBucket,
+        Some(ObjectChange::Version(command)) => match command.change {
+            Some(VersionChange::SetAcl(_)) => Method::ChangeAcl,
+            Some(VersionChange::SetTags(_)) => Method::SetXattr,
+            Some(VersionChange::SetRetention(_) | VersionChange::SetHold(_)) => Method::LockObject,
+            Some(VersionChange::Delete(_) | VersionChange::Expire(_)) | None => {
+                Method::DeleteVersion
+            }
+        },
         Some(ObjectChange::Delete(_) | ObjectChange::ExpireFile(_)) | None => Method::DeleteObject,
     }
 }
@@ -83,19 +92,27 @@ impl Files {
                     cause: None,
                 });
             }
-            Some(ObjectChange::ExpireUploads(_) | ObjectChange::ExpireFile(_)) => {
+            Some(
+                ObjectChange::ExpireUploads(_)
+                | ObjectChange::ExpireFile(_)
+                | ObjectChange::Version(VersionCommand {
+                    change: Some(VersionChange::Expire(_)),
+                    ..
+                }),
+            ) => {
                 let why = "only the namenode expires uploads and files".to_owned();
                 return Err(FsError::InvalidArgument { field: "command".to_owned(), why });
             }
             _ => {}
         }
         let outcome = self.driver.propose(Some(asked), Change::Object(Box::new(command))).await?;
-        let upload = if let Some(outcome::Kind::Upload(upload)) = outcome.kind {
-            Some(upload)
-        } else {
-            None
-        };
-        Ok(wire::ChangeObjectResponse { upload })
+        let mut response = wire::ChangeObjectResponse::default();
+        match outcome.kind {
+            Some(outcome::Kind::Upload(upload)) => response.upload = Some(upload),
+            Some(outcome::Kind::Version(version)) => response.version = Some(version),
+            _ => {}
+        }
+        Ok(response)
     }
 
     pub(super) async fn stat_object(
@@ -115,8 +132,9 @@ impl Files {
             if name.is_directory || found.is_ok() {
                 access::check(tables, &caller, Protocol::Native, Operation::Read, &name.path)?;
             }
-            let (info, written) =
-                found.map_err(|error| view::explain_missing(tables, &name.bucket, error))?;
+            let (info, written) = found.map_err(|error| {
+                view::explain_missing(tables, &caller, &name.bucket, &name.path, error)
+            })?;
             open.extend(written);
             Ok(info)
         });
@@ -130,7 +148,8 @@ impl Files {
     ) -> Result<wire::ListKeysResponse, FsError> {
         let (bucket, prefix) = scope_of(request.name.as_ref())?;
         let page = self.flushes.read_current(IfUnknown::UseRecorded, |tables, open| {
-            let (page, written) = view::keys(tables, &caller, &bucket, prefix, &request)?;
+            let list = if request.with_versions { view::versions } else { view::keys };
+            let (page, written) = list(tables, &caller, &bucket, prefix, &request)?;
             open.extend(written);
             Ok(page)
         });

@@ -133,8 +133,8 @@ impl Writes {
             )
         });
         let completed = created.completed.map(|completed| {
-            let wire::CompleteOutcome { status, under_replicated_blocks } = *completed;
-            Box::new(wire::CompleteResponse { status, under_replicated_blocks })
+            let wire::CompleteOutcome { status, under_replicated_blocks, version_id } = *completed;
+            Box::new(wire::CompleteResponse { status, under_replicated_blocks, version_id })
         });
         wire::CreateResponse {
             inode_id: created.inode_id,
@@ -309,6 +309,7 @@ impl Writes {
         Ok(wire::CompleteResponse {
             status: completed.status,
             under_replicated_blocks: completed.under_replicated_blocks,
+            version_id: completed.version_id,
         })
     }
 

@@ -11,6 +11,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::object::settings;
 use crate::engine::namespace::resolve::parse;
 use crate::engine::namespace::view::place::{self, Entered};
+use crate::engine::namespace::view::version_path::Version;
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -72,6 +73,9 @@ impl ResolvedPath {
         }
         if !path.has_snapshot() {
             return Self::follow(tables, caller, path);
+        }
+        if let Some(version) = Version::of(tables, path)? {
+            return super::version::follow(tables, caller, path, &version);
         }
         let found = |entry| Ok(Self { above: None, depth: 0, entry, parent_exists: false });
         let Some(Entered { past, directory, depth }) = place::enter(tables, path)? else {

@@ -31,6 +31,7 @@ use crate::engine::features::{Rules, counts_entries};
 use crate::engine::namespace::access::visibility::restriction;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::versions;
 use crate::engine::namespace::{NamespaceError, erasure, object};
 use crate::engine::records::{children, damaged, inodes, meta, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
@@ -38,7 +39,8 @@ use crate::engine::tables::{StoreError, Table, Tables};
 /// Returns the usage that an inode itself adds to its ancestors, excluding its descendants.
 pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
     let Some(file) = &record.file else {
-        return DirectoryTotals { directories: 1, ..DirectoryTotals::default() };
+        let versioned = record.versioning.is_some().into();
+        return DirectoryTotals { directories: 1, versioned, ..DirectoryTotals::default() };
     };
     let is_visible = is_visible(file);
     // A multipart upload counts as one name, and each of its bytes once.
@@ -84,6 +86,11 @@ pub(in crate::engine) fn listed_in(record: &InodeRecord) -> Option<InodeId> {
     DiffKey::of(record).map(|shown| shown.directory)
 }
 
+/// Returns the directory whose listing has the inode.
+pub(in crate::engine) fn shown_in(record: &InodeRecord) -> Option<InodeId> {
+    listed_in(record).filter(|_| !versions::is_hidden(&record.name))
+}
+
 /// The properties of an inode that a snapshot diff compares.
 #[derive(PartialEq)]
 struct DiffKey<'r> {
@@ -112,7 +119,7 @@ fn has_same_attributes(was: &InodeRecord, is: &InodeRecord) -> bool {
         == (is.permissions, &is.owner, &is.group, &is.acl, is.modified_ms, replication(is))
 }
 
-fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 11] {
+fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 12] {
     let DirectoryTotals {
         files,
         directories,
@@ -125,6 +132,7 @@ fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 11] {
         restricted_groups,
         coded_bytes,
         saved_bytes,
+        versioned,
     } = totals;
     [
         files,
@@ -138,6 +146,7 @@ fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 11] {
         restricted_groups,
         coded_bytes,
         saved_bytes,
+        versioned,
     ]
 }
 
@@ -272,7 +281,7 @@ impl UsageDeltas {
                 self.changed.extend([was, is].into_iter().flatten().map(|shown| shown.directory));
             }
         }
-        let (left, entered) = (before.and_then(listed_in), after.and_then(listed_in));
+        let (left, entered) = (before.and_then(shown_in), after.and_then(shown_in));
         for (directory, added) in [(left, -1), (entered, 1)].into_iter().filter(|_| left != entered)
         {
             if let Some(directory) = directory {
@@ -285,7 +294,8 @@ impl UsageDeltas {
             match before.zip(after).filter(|(was, is)| was.parent_id == is.parent_id) {
                 Some((was, is))
                     if (was.permissions, &was.owner, &was.group, &was.acl)
-                        == (is.permissions, &is.owner, &is.group, &is.acl) =>
+                        == (is.permissions, &is.owner, &is.group, &is.acl)
+                        && was.versioning.is_some() == is.versioning.is_some() =>
                 {
                     return Ok(());
                 }

@@ -25,6 +25,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::delete::{is_empty, unlink};
 use crate::engine::namespace::tree::mkdir::make_missing;
 use crate::engine::namespace::tree::trash::entries_after;
+use crate::engine::namespace::versions::bucket::has_versions;
 use crate::engine::namespace::write::permissions::with_canned;
 use crate::engine::records::{inodes, stripes, totals};
 use crate::engine::tables::{StoreError, Tables};
@@ -111,7 +112,7 @@ pub(super) fn put_marker(
 }
 
 /// Deletes one key. Deleting `a` never removes a directory, and deleting `a/` never removes another key.
-pub(super) fn delete(
+pub(in crate::engine::namespace) fn delete(
     txn: &mut Transaction<'_>,
     target: &Target<'_>,
     conditions: &Conditions,
@@ -156,11 +157,12 @@ pub(super) fn delete_bucket(
     txn: &mut Transaction<'_>,
     target: &Target<'_>,
 ) -> Result<Kind, NamespaceError> {
-    if may_have_keys(txn, target.bucket)? {
+    let record = inodes::require(&txn.set, target.bucket)?;
+    if has_versions(&txn.set, target.bucket, &record)? || may_have_keys(txn, target.bucket)? {
         return Err(FsError::DirectoryNotEmpty { path: target.paths.bucket.to_string() }.into());
     }
     refuse_with_snapshots(txn, target.bucket, &target.paths.bucket)?;
-    remove(txn, target.bucket, inodes::require(&txn.set, target.bucket)?)?;
+    remove(txn, target.bucket, record)?;
     Ok(Kind::Done(Done {}))
 }
 
@@ -189,7 +191,7 @@ fn may_have_keys(txn: &Transaction<'_>, bucket: InodeId) -> Result<bool, StoreEr
 }
 
 /// Unlinks an inode, and returns its former parent.
-fn remove(
+pub(in crate::engine::namespace) fn remove(
     txn: &mut Transaction<'_>,
     id: InodeId,
     record: InodeRecord,
@@ -218,7 +220,7 @@ pub(crate) fn prune_after_write(
 
 /// Removes the directories that existed only for a deleted key in `parent`. Those that still lead to an unfinished
 /// write become implicit.
-pub(super) fn prune_after_key(
+pub(in crate::engine::namespace) fn prune_after_key(
     txn: &mut Transaction<'_>,
     parent: InodeId,
     bucket: InodeId,
@@ -278,9 +280,12 @@ fn must_stay(txn: &Transaction<'_>, id: InodeId, record: &InodeRecord) -> Result
         || !may_unlink(&txn.set, txn.caller(), record)?)
 }
 
-/// Whether a directory is a marker, or has attributes, quotas, storage defaults or snapshots.
+/// Whether a directory is a marker, or has attributes, versioning, quotas, storage defaults or snapshots.
 fn has_setting(tables: &dyn Tables, id: InodeId, record: &InodeRecord) -> Result<bool, StoreError> {
-    Ok(record.is_marker || record.xattr_count > 0 || is_managed(tables, id)?)
+    Ok(record.is_marker
+        || record.xattr_count > 0
+        || record.versioning.is_some()
+        || is_managed(tables, id)?)
 }
 
 fn is_managed(tables: &dyn Tables, id: InodeId) -> Result<bool, StoreError> {

@@ -30,6 +30,8 @@ use crate::engine::tables::{StoreError, Table, Tables};
 /// The hidden extended attribute with a directory's [`Lifecycle`].
 pub(crate) const XATTR: &str = "system.lifecycle";
 const ID_CHARS_MAX: usize = 255;
+/// The most noncurrent versions of a key that a rule can exempt.
+pub(crate) const NEWER_NONCURRENT_MAX: u32 = 100;
 
 /// What rules ask of a clock. All times are in milliseconds.
 pub(crate) trait Time {
@@ -38,7 +40,7 @@ pub(crate) trait Time {
 }
 
 /// The time of a command.
-struct WallTime(u64);
+pub(in crate::engine::namespace) struct WallTime(pub(in crate::engine::namespace) u64);
 
 impl Time for WallTime {
     fn has_passed(&self, period_ms: u64, since_ms: u64) -> bool {
@@ -114,7 +116,11 @@ pub(super) fn check(rules: &[LifecycleRule]) -> Result<(), FsError> {
         return Err(invalid("rules", &format!("the limit is {LIFECYCLE_RULES_MAX}")));
     }
     let mut ids = BTreeSet::new();
-    for LifecycleRule { id, prefix, .. } in rules {
+    for LifecycleRule { id, prefix, newer_noncurrent, .. } in rules {
+        if *newer_noncurrent > NEWER_NONCURRENT_MAX {
+            let why = format!("each can keep up to {NEWER_NONCURRENT_MAX} noncurrent versions");
+            return Err(invalid("rules", &why));
+        }
         if !(1..=ID_CHARS_MAX).contains(&id.chars().count())
             || id.contains(char::is_control)
             || !ids.insert(id)
@@ -131,7 +137,10 @@ pub(super) fn check(rules: &[LifecycleRule]) -> Result<(), FsError> {
     Ok(())
 }
 
-fn matching<'r>(rules: &'r [LifecycleRule], key: &str) -> impl Iterator<Item = &'r LifecycleRule> {
+pub(in crate::engine::namespace) fn matching<'r>(
+    rules: &'r [LifecycleRule],
+    key: &str,
+) -> impl Iterator<Item = &'r LifecycleRule> {
     rules.iter().filter(move |rule| !rule.is_disabled && key.starts_with(&rule.prefix))
 }
 

@@ -33,6 +33,7 @@ pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<BucketSettings, St
         cors: xattrs::get(tables, id, CORS_XATTR)?,
         is_public: Some(xattrs::get(tables, id, PUBLIC_XATTR)?.is_some()),
         lifecycle: None,
+        versioning: inodes::require(tables, id)?.versioning.map(|it| *it),
     })
 }
 
@@ -65,6 +66,9 @@ pub(super) fn configure(
         for rule in &mut new {
             rule.has_no_prefix &= txn.follows(Rules::SafeDefaults);
         }
+        if new.iter().any(|rule| rule.noncurrent_after_ms != 0) {
+            format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+        }
         meta::put_lifecycle(&mut txn.set, id, !new.is_empty());
         rules = Some(Lifecycle { rules: new, user, is_stopped: false }.encode_to_vec().into());
     }
@@ -94,9 +98,20 @@ pub(super) fn set_acl(
     target: &Target<'_>,
     canned: i32,
 ) -> Result<Kind, NamespaceError> {
-    let canned = CannedAcl::try_from(canned).map_err(|_| invalid("ACL", "is unknown"))?;
     let path = &target.paths.path;
     let id = lookup_if_exists(&txn.set, path)?.ok_or_else(|| not_found(path))?;
+    set_acl_of(txn, target, id, canned)
+}
+
+/// Like [`set_acl`], for the version `id` of `target`.
+pub(in crate::engine::namespace) fn set_acl_of(
+    txn: &mut Transaction<'_>,
+    target: &Target<'_>,
+    id: InodeId,
+    canned: i32,
+) -> Result<Kind, NamespaceError> {
+    let canned = CannedAcl::try_from(canned).map_err(|_| invalid("ACL", "is unknown"))?;
+    let path = &target.paths.path;
     let mut record = inodes::require(&txn.set, id)?;
     if record.file.is_none() != target.paths.is_directory {
         return Err(not_found(path).into());

@@ -34,7 +34,7 @@ pub(crate) fn bucket() -> World {
     world
 }
 
-fn command(key: &str, change: ObjectChange) -> Change {
+pub(crate) fn command(key: &str, change: ObjectChange) -> Change {
     let name = Some(ObjectName { bucket: "/b".to_owned(), key: key.to_owned() });
     Change::Object(Box::new(ObjectCommand { name, change: Some(change) }))
 }
@@ -68,7 +68,12 @@ pub(crate) fn start(key: &str, conditions: Option<Conditions>, upload_id: &Bytes
 }
 
 /// Writes blocks with these `lengths` from the index `first` on, and returns the command that completes the write.
-fn fill(world: &mut World, inode_id: u64, first: u32, lengths: &[u64]) -> CompleteCommand {
+pub(crate) fn fill(
+    world: &mut World,
+    inode_id: u64,
+    first: u32,
+    lengths: &[u64],
+) -> CompleteCommand {
     let block = |(index, length): (u32, &u64)| {
         commit(world.allocate(1, inode_id, index).block_id, index, *length, &[1, 2])
     };

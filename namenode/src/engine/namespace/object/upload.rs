@@ -29,6 +29,7 @@ use crate::engine::namespace::attributes::check_permissions;
 use crate::engine::namespace::resolve::lookup;
 use crate::engine::namespace::snapshot::refuse_reserved;
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::versions::locks;
 use crate::engine::namespace::view::path_of;
 use crate::engine::namespace::write::create::{check_block_bytes, check_replication};
 use crate::engine::namespace::write::lease::{Write, abort_write, end, find_write};
@@ -208,6 +209,9 @@ pub(super) fn create(
     };
     let mut record = txn.new_record(home, &name, Permissions::PRIVATE, Some(file))?;
     record.xattr_count = put_attributes(txn, id, 0, create.attributes.as_ref())?;
+    if let Some(lock) = create.attributes.as_ref().and_then(|it| it.lock.as_deref()) {
+        locks::request(txn, target.bucket, &mut record, *lock, false)?;
+    }
     inodes::put(&mut txn.set, id, &record);
     let age = meta::upload_ms(&txn.set)?;
     meta::put_upload(&mut txn.set, id, Some(age));

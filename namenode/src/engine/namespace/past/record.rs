@@ -12,6 +12,7 @@ use super::{clock, counters, ending, exemption, expiry, is_on, named_by, stamps}
 use crate::engine::namespace::attributes::usage::{listed_in, own};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::delete::is_empty;
+use crate::engine::namespace::versions::is_hidden;
 use crate::engine::records::{children, inodes, past};
 use crate::engine::tables::StoreError;
 
@@ -149,7 +150,7 @@ impl Change<'_, '_> {
         let ending = self.ending_of(before)?;
         let is_linked = self.after.parent_id != 0;
         let parent = InodeId(before.parent_id);
-        let cause = match (is_linked, self.after.deleted_ms) {
+        let cause = match (is_linked && !is_hidden(&self.after.name), self.after.deleted_ms) {
             (true, 0) => PastCause::Renamed,
             (true, _) => PastCause::Trashed,
             _ if children::get(&self.txn.set, parent, &before.name)?.is_some() => {
@@ -243,7 +244,7 @@ impl Change<'_, '_> {
     }
 }
 
-fn access_of(record: &InodeRecord) -> PastAccess {
+pub(in crate::engine::namespace) fn access_of(record: &InodeRecord) -> PastAccess {
     PastAccess {
         owner: record.owner.clone(),
         group: record.group.clone(),

@@ -20,8 +20,8 @@ use crate::engine::namespace::testing::world::{
 use crate::engine::namespace::view;
 use crate::engine::records::meta;
 
-pub(super) const HOUR_MS: u64 = 3_600_000;
-pub(super) const AGE: AgeHistoryCommand = AgeHistoryCommand {
+pub(in crate::engine::namespace) const HOUR_MS: u64 = 3_600_000;
+pub(in crate::engine::namespace) const AGE: AgeHistoryCommand = AgeHistoryCommand {
     is_off: false,
     keep_ms: 1000 * HOUR_MS,
     short_lived_max: u64::MAX,
@@ -31,25 +31,25 @@ pub(super) const AGE: AgeHistoryCommand = AgeHistoryCommand {
 };
 
 /// Each path below a directory, with the ids and lengths of a file's blocks.
-pub(super) type Tree = BTreeMap<String, Option<Vec<(u64, u64)>>>;
+pub(in crate::engine::namespace) type Tree = BTreeMap<String, Option<Vec<(u64, u64)>>>;
 
-pub(super) fn user(name: &str) -> Caller {
+pub(in crate::engine::namespace) fn user(name: &str) -> Caller {
     let (user, superuser) = (name.to_owned(), name == "root");
     Caller { user, groups: Vec::new(), superuser, authenticated: true }
 }
 
-pub(super) fn chmod(path: &str, mode: u32) -> Change {
+pub(in crate::engine::namespace) fn chmod(path: &str, mode: u32) -> Change {
     let (path, permissions) = (path.to_owned(), Some(mode));
     Change::SetAttributes(SetAttributesCommand { path, permissions, ..Default::default() })
 }
 
 /// Returns the path of `path` at `stamp`.
-pub(super) fn at(stamp: u64, path: &str) -> String {
+pub(in crate::engine::namespace) fn at(stamp: u64, path: &str) -> String {
     format!("/.snapshot/{}{path}", moment_name(stamp))
 }
 
 impl World {
-    pub(super) fn with_history() -> Self {
+    pub(in crate::engine::namespace) fn with_history() -> Self {
         let mut world = Self::new();
         world.set_time_ms(1_800_000_000_000);
         world.caller = Some(user("root"));
@@ -59,25 +59,25 @@ impl World {
         world
     }
 
-    pub(super) fn past(&self) -> PastCounters {
+    pub(in crate::engine::namespace) fn past(&self) -> PastCounters {
         meta::counters(&self.tables).unwrap().past.unwrap()
     }
 
-    pub(super) fn age(&mut self, command: AgeHistoryCommand) {
+    pub(in crate::engine::namespace) fn age(&mut self, command: AgeHistoryCommand) {
         while let Some(Kind::Garbage(batch)) = self.own(Change::AgeHistory(command)).unwrap().kind
             && batch.more
         {}
     }
 
     /// Lets the namenode run for a little more than an hour.
-    pub(super) fn run_for_an_hour(&mut self) {
+    pub(in crate::engine::namespace) fn run_for_an_hour(&mut self) {
         for _ in 0..21 {
             self.set_time_ms(self.time_ms() + 175_000);
             self.age(AGE);
         }
     }
 
-    pub(super) fn blocks(&self, text: &str) -> Vec<(u64, u64)> {
+    pub(in crate::engine::namespace) fn blocks(&self, text: &str) -> Vec<(u64, u64)> {
         let located = view::locate(&self.tables, &path(text), 0, 0, InodeId(0)).unwrap();
         assert!(
             located.blocks.iter().all(|block| !block.good.is_empty() && !block.unlinked),
@@ -89,7 +89,7 @@ impl World {
         blocks
     }
 
-    pub(super) fn tree(&self, top: &str) -> Tree {
+    pub(in crate::engine::namespace) fn tree(&self, top: &str) -> Tree {
         let mut tree = Tree::new();
         let mut pending = Vec::from_iter(self.exists(&format!("{top}/")).then(String::new));
         while let Some(above) = pending.pop() {
@@ -104,7 +104,7 @@ impl World {
         tree
     }
 
-    pub(super) fn may_read(&self, name: &str, text: &str) -> bool {
+    pub(in crate::engine::namespace) fn may_read(&self, name: &str, text: &str) -> bool {
         let allowed = access::check(
             &self.tables,
             &user(name),
@@ -116,7 +116,7 @@ impl World {
     }
 
     /// Makes the closed file `text` `length` bytes long, by a truncate or by an append within its last block.
-    pub(super) fn resize(&mut self, text: &str, length: u64) {
+    pub(in crate::engine::namespace) fn resize(&mut self, text: &str, length: u64) {
         let located = view::locate(&self.tables, &path(text), 0, 0, InodeId(0)).unwrap();
         let (inode, before) = (located.status.inode.0, located.status.length);
         let tail = located.blocks.last().filter(|_| length > before && before % BLOCK != 0);
@@ -146,7 +146,11 @@ impl World {
     }
 
     /// Returns whether the inode at `from` is back at `to`.
-    pub(super) fn restore(&mut self, from: &str, to: &str) -> Result<bool, FsError> {
+    pub(in crate::engine::namespace) fn restore(
+        &mut self,
+        from: &str,
+        to: &str,
+    ) -> Result<bool, FsError> {
         let restore = EntryRestore {
             from: from.to_owned(),
             moves_within: Some("/".to_owned()),
@@ -155,7 +159,7 @@ impl World {
         self.send_restore(to, restore)
     }
 
-    pub(super) fn send_restore(
+    pub(in crate::engine::namespace) fn send_restore(
         &mut self,
         to: &str,
         restore: EntryRestore,

@@ -12,7 +12,7 @@ use crate::engine::namespace::past::clock::{micros, shown};
 use crate::engine::namespace::transaction::Transaction;
 
 /// The longest lock. A leaked key could otherwise fill the cluster permanently.
-const LOCK_DAYS_MAX: u64 = 400;
+pub(crate) const LOCK_DAYS_MAX: u64 = 400;
 /// How far the stored running time may lag.
 const AGE_LAG_MS: u64 = 30 * 60_000;
 
@@ -25,12 +25,15 @@ pub(crate) fn has_passed(period_ms: u64, since: ClockReading, now: ClockReading)
 
 /// Returns the end of a snapshot's lock, unless that has passed.
 pub(crate) fn locked_until(record: &SnapshotRecord, now: ClockReading) -> Option<u64> {
-    let SnapshotLock { since, until_ms } = record.lock?;
-    let since = since.unwrap_or_default();
-    (!has_passed(until_ms.saturating_sub(since.wall_ms), since, now)).then_some(until_ms)
+    record.lock.filter(|lock| !is_over(*lock, now)).map(|lock| lock.until_ms)
 }
 
-fn now(txn: &Transaction<'_>) -> ClockReading {
+pub(crate) fn is_over(lock: SnapshotLock, now: ClockReading) -> bool {
+    let since = lock.since.unwrap_or_default();
+    has_passed(lock.until_ms.saturating_sub(since.wall_ms), since, now)
+}
+
+pub(crate) fn now(txn: &Transaction<'_>) -> ClockReading {
     ClockReading { wall_ms: txn.time_ms, age_ms: txn.counters.age_ms }
 }
 

@@ -506,6 +506,7 @@ fn compare(found: Result<Outcome, FsError>, expected: Result<Answer, FsError>) {
                 | Kind::Garbage(_)
                 | Kind::Snapshot(_)
                 | Kind::Upload(_)
+                | Kind::Version(_)
                 | Kind::Entry(_)
                 | Kind::ExpireTrash(_) => Answer::Done,
             };

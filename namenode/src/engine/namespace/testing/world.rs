@@ -288,6 +288,7 @@ impl World {
             Table::Past,
             Table::PastOf,
             Table::PastQueue,
+            Table::Versions,
         ] {
             assert!(self.tables.entries(table).is_empty(), "{table:?} is not empty");
         }

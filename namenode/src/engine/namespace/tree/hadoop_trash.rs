@@ -9,7 +9,9 @@ use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::permissions::{Access, Permissions};
 use doldam_proto::trash::{HADOOP_TRASH_NAME, HOMES_NAME, hadoop_trash_of, original_path};
 use doldam_proto::wire::outcome::Kind;
-use doldam_proto::wire::{ExpireTrashCommand, ExpireTrashOutcome, InodeRecord, RenameCommand};
+use doldam_proto::wire::{
+    DeleteCommand, ExpireTrashCommand, ExpireTrashOutcome, InodeRecord, RenameCommand,
+};
 use doldam_runtime::calendar;
 
 use super::delete::unlink;
@@ -21,6 +23,7 @@ use crate::engine::namespace::access::{check_access, permissions_of};
 use crate::engine::namespace::resolve::{Place, lookup, lookup_if_exists, parse};
 use crate::engine::namespace::snapshot::{has_snapshots, refuse_with_snapshots};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::versions;
 use crate::engine::records::{children, inodes};
 
 const CURRENT: &str = "Current";
@@ -83,6 +86,12 @@ pub(crate) fn move_in(
     let (from, to) = (parse(&command.from)?, parse(&command.to)?);
     let inode = lookup(&txn.set, &from)?;
     refuse_with_snapshots(txn, inode, &from)?;
+    if versions::replaces_trash(txn, &inodes::require(&txn.set, inode)?)? {
+        return super::delete::delete(
+            txn,
+            &DeleteCommand { path: from.to_string(), recursive: true },
+        );
+    }
     let outcome = rename(txn, command)?;
     // If a name is taken, the client appends the time to it.
     let is_renamed = original_path(&to).as_ref() != Some(&from);

@@ -88,7 +88,7 @@ pub(crate) fn make_missing<'p>(
 }
 
 /// Creates the directory `name` in `parent`. The name must be unused.
-fn make(
+pub(crate) fn make(
     txn: &mut Transaction<'_>,
     parent: InodeId,
     name: &str,

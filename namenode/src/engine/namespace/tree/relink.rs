@@ -17,6 +17,7 @@ use crate::engine::namespace::resolve::{
 };
 use crate::engine::namespace::snapshot::refuse_reserved;
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::versions;
 use crate::engine::namespace::view::place::{Place, find};
 use crate::engine::namespace::{NamespaceError, erasure};
 use crate::engine::records::{CONTINUE, blocks, children, format, holds, inodes, snapshot_refs};
@@ -42,7 +43,9 @@ pub(super) fn relink(
     if occupant == Some(id) {
         return Ok(true);
     }
-    let Some(now) = inodes::get(&txn.set, id)? else { return Ok(false) };
+    let Some(now) = inodes::get(&txn.set, id)?.filter(|now| !versions::is_fixed(now)) else {
+        return Ok(false);
+    };
     if change.is_unmoved && (now.parent_id, &now.name) != (then.parent_id, &then.name) {
         return Ok(false);
     }

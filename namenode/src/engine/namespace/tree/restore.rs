@@ -22,6 +22,7 @@ use crate::engine::namespace::past::stamps;
 use crate::engine::namespace::resolve::{AncestorPath, ascend, not_found, parse, place};
 use crate::engine::namespace::snapshot::refuse_reserved;
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::versions;
 use crate::engine::namespace::view::place::{Place, find};
 use crate::engine::records::{children, inodes, past, snapshot_refs};
 use crate::engine::tables::Tables;
@@ -63,6 +64,9 @@ pub(super) fn restore(
     let Some(now) = now else { return Ok(false) };
     if occupant == Some(id) {
         return Ok(true);
+    }
+    if versions::is_fixed(&now) {
+        return Ok(false);
     }
     let may_return = match ascend(&txn.set, id, &now)? {
         AncestorPath::Path(at) => may_move(txn, &parse(&at)?, path, change)?,

@@ -25,13 +25,15 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{Place, not_found, parse, place};
 use crate::engine::namespace::snapshot::{has_snapshots, refuse_with_snapshots};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::versions;
 use crate::engine::records::{BREAK, CONTINUE, children, inodes, meta};
 use crate::engine::tables::{StoreError, Tables};
 
 /// Maximum number of trash directories that one command examines.
 pub(super) const DIRECTORIES_MAX: u32 = 1000;
 
-/// Moves a path to the trash if deleting it would succeed, and returns its new path.
+/// Moves a path to the trash if deleting it would succeed, and returns its new path. In a bucket with versioning, it
+/// deletes the path instead, and returns that.
 pub(crate) fn trash(
     txn: &mut Transaction<'_>,
     command: &TrashCommand,
@@ -53,6 +55,11 @@ pub(crate) fn trash(
         return Err(FsError::DirectoryNotEmpty { path: path.as_str().to_owned() }.into());
     }
     refuse_with_snapshots(txn, inode, &path)?;
+    if versions::replaces_trash(txn, &record)? {
+        txn.touch_directory(from.parent)?;
+        unlink(txn, &from, inode, record)?;
+        return Ok(Kind::Trash(TrashOutcome { path: path.to_string() }));
+    }
     let directory = trash_directory_for(txn, &command.user, &path)?;
     let target = parse(&format!("{directory}{path}"))?;
     let mut names = target.components();

@@ -22,6 +22,7 @@ use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::attributes::usage::CycleGuard;
 use crate::engine::namespace::resolve::not_found;
 use crate::engine::namespace::snapshot::snapshot_view::SnapshotView;
+use crate::engine::namespace::versions::is_hidden;
 use crate::engine::records::{BREAK, CONTINUE, children, history, inodes, totals, xattrs};
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -129,6 +130,7 @@ impl<'a> Version<'a> {
             let Some(record) = inodes::get(self.tables(), at)? else { return Ok(None) };
             let parent = InodeId(record.parent_id);
             if guard.pass(at).is_err()
+                || is_hidden(&record.name)
                 || children::get(self.tables(), parent, &record.name)? != Some(at)
             {
                 return Ok(None);

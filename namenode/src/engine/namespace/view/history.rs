@@ -6,11 +6,12 @@ use doldam_proto::FsError;
 use doldam_proto::error::PARTIAL_PATH;
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::limits::PATH_DEPTH_MAX;
+use doldam_proto::object::VersionPath;
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR, moment_name};
 use doldam_proto::trash::original_path;
 use doldam_proto::wire::{
     Caller, HistoryEntry, HistoryStatusResponse, ListHistoryRequest, ListHistoryResponse,
-    PastRecord, RowId,
+    PastCause, PastRecord, RowId,
 };
 
 use super::{parse_path, path_of};
@@ -18,6 +19,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::past::clock::{Timeline, micros, shown};
 use crate::engine::namespace::past::ending;
+use crate::engine::namespace::versions::{id_of, is_hidden, place_of};
 use crate::engine::records::inodes;
 use crate::engine::records::past::{self, Position, Queue};
 use crate::engine::tables::{StoreError, Tables};
@@ -66,12 +68,22 @@ pub(crate) fn list(
     let next = positions.get(ROWS_PER_PAGE - 1).map_or_default(|last| last.to_bytes());
     let (mut paths, mut entries) = (PastPaths::new(tables), Vec::new());
     let follows_moves = request.follows_moves && caller.superuser;
+    if follows_moves && request.from.is_empty() {
+        // S3 versions outlast their rows, and a purge must report them.
+        let versions = super::version_list::any_below(tables, &top, ROWS_PER_PAGE)?.into_iter();
+        entries.extend(versions.map(|now_at| HistoryEntry { now_at, ..HistoryEntry::default() }));
+    }
     for at in positions {
         let row = past::require(tables, at)?;
         if request.user.as_ref().is_some_and(|user| *user != row.user) {
             continue;
         }
         let directory = paths.of(InodeId(row.directory_id), row.stamp - 1)?;
+        if is_hidden(&row.name) {
+            let above = (directory.as_str(), &top);
+            entries.extend(of_version(tables, caller, request, &timeline, above, row)?);
+            continue;
+        }
         let is_match = is_wanted(request, &top, &directory, &row.name)
             || (follows_moves && paths.is_related(&top, &directory, &row)?);
         if is_match && may_list(tables, caller, &directory, row.stamp - 1)? {
@@ -80,6 +92,40 @@ pub(crate) fn list(
         }
     }
     Ok(ListHistoryResponse { entries, next: next.into() })
+}
+
+/// Describes the row of a noncurrent S3 version in `bucket` under its key. Only a purge needs those of delete markers,
+/// and of versions that became current again.
+fn of_version(
+    tables: &dyn Tables,
+    caller: &Caller,
+    request: &ListHistoryRequest,
+    timeline: &Timeline,
+    (bucket, top): (&str, &FsPath),
+    row: PastRecord,
+) -> Result<Option<HistoryEntry>, StoreError> {
+    let record = inodes::get(tables, InodeId(row.inode_id))?.unwrap_or_default();
+    let at = place_of(&record);
+    let key = at.map_or("", |at| &at.key);
+    let path = format!("{bucket}/{key}");
+    let (directory, name) = path.rsplit_once('/').unwrap_or_default();
+    let is_listed = if request.follows_moves && caller.superuser {
+        true
+    } else {
+        at.is_some_and(|at| !at.is_marker)
+            && row.cause() == PastCause::Deleted
+            && access::version::may_list(tables, caller, &record, key)?
+            && may_list(tables, caller, bucket, row.stamp - 1)?
+            && parse_path(directory).is_ok_and(|above| {
+                access::check(tables, caller, Protocol::Hadoop, Operation::List, &above).is_ok()
+            })
+    };
+    if !is_listed || !is_wanted(request, top, directory, name) {
+        return Ok(None);
+    }
+    let moment = timeline.name_of(row.stamp - 1);
+    let version = VersionPath { bucket, id: id_of(&record), moment: &moment, key }.to_string();
+    Ok(Some(HistoryEntry { version, path, ..entry(timeline, bucket, row, String::new()) }))
 }
 
 fn is_wanted(request: &ListHistoryRequest, top: &FsPath, directory: &str, name: &str) -> bool {

@@ -129,10 +129,7 @@ impl Walk<'_> {
         let prefix = self.prefix;
         let delimiter = &request.delimiter;
         let after = &request.start_after;
-        let group_of = |key: &str| {
-            let at = key.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?.find(delimiter)?;
-            Some(key[..prefix.len() + at + delimiter.len()].to_owned())
-        };
+        let group_of = |key: &str| group_of(prefix, delimiter, key);
         match group_of(after) {
             Some(group) => self.seek(successor(&group).as_deref())?,
             None => self.seek(Some(&format!("{after}\0")))?,
@@ -295,8 +292,14 @@ impl Level {
     }
 }
 
+/// Returns the common prefix that stands for `key` in a listing, if one does.
+pub(super) fn group_of(prefix: &str, delimiter: &str, key: &str) -> Option<String> {
+    let at = key.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?.find(delimiter)?;
+    Some(key[..prefix.len() + at + delimiter.len()].to_owned())
+}
+
 /// Returns the lowest string above all strings that start with `prefix`, if there is one.
-fn successor(prefix: &str) -> Option<String> {
+pub(super) fn successor(prefix: &str) -> Option<String> {
     let mut text = prefix.to_owned();
     loop {
         if let Some(next) = (text.pop()?..=char::MAX).nth(1) {

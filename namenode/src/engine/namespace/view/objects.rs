@@ -16,6 +16,7 @@ use doldam_proto::wire::{
 
 use super::place::{self, Place};
 use super::uploads::upload_status;
+use super::version_path;
 use super::{Located, blocks, bounded, status_of};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::visibility::Viewer;
@@ -24,6 +25,7 @@ use crate::engine::namespace::object::{
     Target, bucket, directory, lifecycle, part, settings, tag_of,
 };
 use crate::engine::namespace::resolve::not_found;
+use crate::engine::namespace::versions;
 use crate::engine::records::{BREAK, inodes, meta, xattrs};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -43,23 +45,28 @@ pub(super) fn object_status(
     };
     ObjectStatus {
         key,
-        is_prefix: false,
         length,
-        modified_ms: record.modified_ms,
+        modified_ms: record.version.as_ref().map_or(record.modified_ms, |it| it.created_ms),
         etag,
+        version_id: versions::id_of(&record),
         owner: record.owner,
+        ..ObjectStatus::default()
     }
 }
 
-/// Turns the error for a missing object into `NotFound`, which names the bucket if that is missing too.
+/// Turns the error for the missing object `path` into `NotFound`, which names the bucket if that is missing too.
 pub(crate) fn explain_missing(
     tables: &dyn Tables,
+    caller: &Caller,
     bucket_path: &FsPath,
+    path: &FsPath,
     error: NamespaceError,
 ) -> NamespaceError {
     match error {
-        NamespaceError::Refused(FsError::NotFound { path } | FsError::NotADirectory { path }) => {
-            bucket(tables, bucket_path).err().unwrap_or(FsError::NotFound { path }.into())
+        NamespaceError::Refused(FsError::NotFound { .. } | FsError::NotADirectory { .. }) => {
+            bucket(tables, bucket_path)
+                .and_then(|id| version_path::missing(tables, caller, (id, bucket_path), path))
+                .map_or_else(|error| error, Into::into)
         }
         NamespaceError::Refused(_) | NamespaceError::Store(_) => error,
     }
@@ -130,6 +137,7 @@ fn attributes(
         headers: get(HEADERS_XATTR, true)?,
         tags: get(TAGS_XATTR, true)?,
         parts: get(PARTS_XATTR, with_parts)?,
+        lock: versions::locks::lock_of(record).map(Box::new),
     })
 }
 

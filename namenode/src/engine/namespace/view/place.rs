@@ -1,5 +1,5 @@
-//! Resolves a path that may refer to the current namespace, to a snapshot or a past moment, or to a `.snapshot`
-//! directory.
+//! Resolves a path that may refer to the current namespace, to a snapshot or a past moment, to a `.snapshot`
+//! directory, or to an S3 version.
 
 use std::ops::Bound;
 
@@ -8,6 +8,7 @@ use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 
+use super::version_path::Version;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::past::clock;
 use crate::engine::namespace::past::moment_view::MomentView;
@@ -72,6 +73,9 @@ pub(in crate::engine::namespace) fn find<'t>(
     if !path.has_snapshot() {
         return Ok(Place::Now(lookup(tables, path)?));
     }
+    if let Some(version) = Version::of(tables, path)? {
+        return version.place(tables, path);
+    }
     if let Some(Entered { past, directory, depth }) = enter(tables, path)? {
         let mut inode = directory;
         if past.is_moment() {
@@ -116,6 +120,9 @@ pub(in crate::engine::namespace) fn enter<'t>(
     tables: &'t dyn Tables,
     path: &FsPath,
 ) -> Result<Option<Entered<'t>>, NamespaceError> {
+    if Version::of(tables, path)?.is_some() {
+        return Ok(None);
+    }
     let mut directory = Some(ROOT_INODE);
     let mut names = path.components().enumerate();
     while let Some((_, name)) = names.next() {

@@ -49,7 +49,11 @@ pub(crate) fn complete(
             close(txn, write, command.length, &content)?
         };
     let status = status_of(path, InodeId(command.inode_id), &record)?;
-    Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
+    Ok(Kind::Complete(CompleteOutcome {
+        status: Some(status.into()),
+        under_replicated_blocks,
+        version_id: 0,
+    }))
 }
 
 /// Completes a `file` that this command has created, and that has at most one block.
@@ -141,7 +145,10 @@ pub(crate) fn link(
     let parent = InodeId(write.inode.parent_id);
     let existing = children::get(&txn.set, parent, &write.inode.name)?;
     match existing {
-        Some(existing) => replace_file(txn, existing, path, &write.pending)?,
+        Some(existing) => {
+            replace_file(txn, existing, path, &write.pending)?;
+            txn.overwrite_target_gone = write.pending.replaces && txn.versions.has_kept;
+        }
         None if !write.pending.expected_digest.is_empty() => {
             return Err(FsError::NotFound { path: path.to_owned() }.into());
         }

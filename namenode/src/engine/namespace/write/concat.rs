@@ -68,7 +68,11 @@ pub(crate) fn concat(
     }
     let status = status_of(path.as_str().to_owned(), target.id, &record)?;
     let under_replicated_blocks = under_replicated;
-    Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
+    Ok(Kind::Complete(CompleteOutcome {
+        status: Some(status.into()),
+        under_replicated_blocks,
+        version_id: 0,
+    }))
 }
 
 /// Checks that the file at `expected.path` is closed and unchanged, and returns it in the form of a `Write`.

@@ -24,10 +24,10 @@ fn list(
     loop {
         let start_after = all.last().map_or(after, String::as_str).to_owned();
         let request = ListKeysRequest {
-            name: None,
             delimiter: delimiter.to_owned(),
             start_after,
             max_entries,
+            ..ListKeysRequest::default()
         };
         let (page, _) = keys(&world.tables, caller, &path("/b"), prefix, &request).unwrap();
         assert!(!page.more || page.entries.len() == max_entries as usize);
