@@ -148,7 +148,6 @@ impl StartError {
             || matches!(
                 self,
                 Self::MixedUp { .. }
-                    | Self::Replay { .. }
                     | Self::Identity {
                         source: IdentityError::Missing | IdentityError::Damaged { .. },
                         ..

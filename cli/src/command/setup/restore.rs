@@ -187,8 +187,8 @@ async fn begin(
     let all_lost = args.choice.number.is_none() && args.choice.backup.is_none();
     if all_lost {
         let next_step = "start the namenodes, or follow \"Recovery after a lost quorum\" in \
-                         docs/high-availability.md; to restore anyway, pass --number with a backup from `doldam \
-                         admin restore --list`";
+                         docs/high-availability.md; to replace the metadata of every machine anyway, pass \
+                         --number with a backup from `doldam admin restore --list`";
         namenode::check_lost(session, next_step.to_owned()).await?;
     }
     plan.joins = survey::planned_cluster(Some(backup.cluster), of_disks, None, &directories)?;

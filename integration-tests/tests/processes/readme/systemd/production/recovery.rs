@@ -214,14 +214,14 @@ fn all_system_disks_are_restored_from_the_newest_backup_of_any_machine() {
             site.reinstall(host, 777);
         }
         site.shells.assert_refused(FIRST, &steps()[1].1, "doldam setup restore");
-        site.follow(&commands);
+        site.follow(&commands[..4]);
+        site.shells.run(FIRST, "test -e /etc/doldam/setup.assumed");
+        site.follow(&commands[4..]);
+        site.shells.run(FIRST, "test ! -e /etc/doldam/setup.assumed");
         site.assert_healthy();
         site.shells.run(THIRD, "grep 'backup_keep = 77' /etc/doldam/config.toml");
         let as_saved_admin = "doldam --credentials /mnt/vault/admin.credentials";
         site.shells.run(SECOND, &format!("{as_saved_admin} stat /reports"));
-        site.shells.run(FIRST, "test -e /etc/doldam/setup.assumed");
-        site.shells.wait_until(FIRST, &format!("{AS_ADMIN} admin confirm-restore"));
-        site.shells.run(FIRST, "test ! -e /etc/doldam/setup.assumed");
 
         // The first machine misses the newest backup.
         site.shells.run(FIRST, "systemctl stop doldam-datanode");
