@@ -121,3 +121,14 @@ def test_features_for_applications(gateway, ann, s3, bucket, cluster):
         assert code_of(reader.delete_object, Bucket=bucket, Key="in/key") == "AccessDenied"
         cluster.run("public", "allow", f"/{bucket}")
     assert fetch(ann, f"{gateway.url}/{bucket}/in/key") == b"data"
+
+
+def test_a_locked_version_outlasts_the_deletion_of_its_key(s3, bucket):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    name = {"Bucket": bucket, "Key": "d/k"}
+    version = name | {"VersionId": s3.put_object(**name, Body=b"data", ObjectLockLegalHoldStatus="ON")["VersionId"]}
+    assert s3.delete_object(**name)["DeleteMarker"]
+    assert code_of(s3.delete_object, **version) == "AccessDenied"
+    assert [it["VersionId"] for it in s3.list_object_versions(Bucket=bucket)["Versions"]] == [version["VersionId"]]
+    assert s3.get_object(**version)["Body"].read() == b"data"

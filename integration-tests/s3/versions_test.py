@@ -72,7 +72,8 @@ def test_a_delete_marker_hides_a_key_until_it_is_deleted(s3, versioned):
         s3.get_object(**name)
     headers = missing.value.response["ResponseMetadata"]["HTTPHeaders"]
     assert (headers["x-amz-delete-marker"], headers["x-amz-version-id"]) == ("true", marker["VersionId"])
-    for version, code in [(marker["VersionId"], "MethodNotAllowed"), ("null", "NoSuchVersion"), ("7", "InvalidArgument")]:
+    codes = {marker["VersionId"]: "MethodNotAllowed", "null": "NoSuchVersion", "7": "InvalidArgument"}
+    for version, code in codes.items():
         assert code_of(s3.get_object, **name, VersionId=version) == code
     assert code_of(s3.delete_bucket, Bucket=versioned) == "BucketNotEmpty"
     s3.put_object_tagging(**first, Tagging={"TagSet": [{"Key": "c", "Value": "d"}]})
@@ -152,12 +153,14 @@ def test_temporary_keys_need_the_actions_for_versions(secured, gateway, s3, lock
 
 
 def test_the_sweep_adds_delete_markers_and_removes_lone_ones(binary, tmp_path):
-    with Cluster(binary, tmp_path, namenode_settings='lifecycle_interval = "1s"') as cluster, Gateway(cluster) as gateway:
+    settings = 'lifecycle_interval = "1s"'
+    with Cluster(binary, tmp_path, namenode_settings=settings) as cluster, Gateway(cluster) as gateway:
         s3 = gateway.client(User.of(cluster, "ann"))
         s3.create_bucket(Bucket="logs", ObjectLockEnabledForBucket=True)
         put(s3, "logs", "old/k", b"data")
         s3.delete_object(Bucket="logs", Key="lone")
-        common = {"Status": "Enabled", "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 3}}
+        noncurrent = {"NoncurrentDays": 1, "NewerNoncurrentVersions": 3}
+        common = {"Status": "Enabled", "NoncurrentVersionExpiration": noncurrent}
         rules = [
             common | {"ID": "a", "Filter": {"Prefix": "old/"}, "Expiration": PAST},
             common | {"ID": "b", "Filter": {"Prefix": ""}, "Expiration": {"ExpiredObjectDeleteMarker": True}},

@@ -1,6 +1,6 @@
 //! The permissions for a noncurrent version. A user needs those of its directories both as they were, which its *gate*
-//! records, and as they are, besides the version's own. The gate of the key's newest version counts too, so that deleting
-//! a closed directory does not reopen older ones.
+//! records, and as they are, besides the version's own. The gate of the key's newest version counts too, so that
+//! deleting a closed directory does not reopen older ones.
 
 use doldam_proto::id::InodeId;
 use doldam_proto::object::{ObjectPath, VersionPath};
