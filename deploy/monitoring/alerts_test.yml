@@ -456,7 +456,7 @@ tests:
       - { series: 'up{job="doldam-namenode", instance="namenode"}', values: "1+0x100" }
       - { series: 'doldam_namenode_nodes_live{instance="namenode"}', values: "4+0x100" }
       - { series: 'doldam_namenode_history_evicted_entries{instance="namenode"}', values: "5+0x10 9+0x90" }
-      - { series: 'doldam_namenode_history_missing_blocks{instance="namenode"}', values: "2+0x100" }
+      - { series: 'doldam_namenode_history_missing_blocks{instance="namenode"}', values: "0+0x10 2+0x90" }
     promql_expr_test:
       - expr: group by (alertname) (ALERTS)
         eval_time: 5m
