@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use doldam_client::history::{ChangeFilter, RestoreEvent, RestoreOptions, When};
 use doldam_client::{Client, ClientError, ErrorKind, FsError, Permissions};
+use doldam_runtime::limit::Limit;
 use doldam_runtime::random::{Random, SeededRandom};
 use futures::TryStreamExt;
 use tokio::time::sleep;
@@ -28,6 +29,8 @@ const FILES: [&str; 5] = ["a", "b", "d/a", "d/b", "d/e/a"];
 const CHANGES: u8 = 8;
 /// It keeps a marker's millisecond apart from the changes around it.
 const GAP: Duration = Duration::from_millis(20);
+/// Shows whether this run shrinks the namenode's limit of the same name.
+const SHORT_LIVED_ROWS: Limit = Limit::new("namenode.short_lived_rows", usize::MAX);
 
 type Tree = BTreeMap<String, Vec<u8>>;
 
@@ -40,6 +43,10 @@ struct Moment {
 
 /// Runs the scenario in a healthy, open cluster. `admin` is a superuser's client.
 pub(in crate::simulation) async fn check(world: &World, admin: &Client) -> Result<(), Violation> {
+    // With fewer rows, history rightly evicts these changes. The namenode's model test covers that.
+    if SHORT_LIVED_ROWS.get() < usize::MAX {
+        return Ok(());
+    }
     let keep = restart_with_keep(world, Duration::from_hours(1));
     let chance = world.chance("history");
     let (mut tree, mut past) = (Tree::new(), Vec::new());
