@@ -13,7 +13,7 @@ use doldam_proto::wire::{
 };
 
 use super::retire::{self, Vacated};
-use super::{Found, Spot, Stack, bucket, expiry, id_of, is_marker, locks, next_id, place_of, read};
+use super::{Spot, Stack, bucket, expiry, id_of, is_marker, locks, next_id, place_of, read};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::version::may_change;
 use crate::engine::namespace::attributes::xattr;
@@ -128,10 +128,10 @@ pub(in crate::engine::namespace) fn apply(
             let file = record.file.as_ref().filter(|_| !is_marker(&record));
             object::check_file(Some(conditions), &shown, file)?;
             let version = command.id.unwrap_or(id_of(&record));
-            return delete(txn, target, version, (id, record));
+            return delete(txn, target, version, id, record);
         }
         Change::Expire(_) if expiry::has_expired(txn, target.bucket, &record)? => {
-            return retire::remove(txn, (id, record)).map(|()| Kind::Done(Done {}));
+            return retire::remove(txn, id, record).map(|()| Kind::Done(Done {}));
         }
         Change::Expire(_) => return Err(FsError::FileChanged { path: shown }.into()),
         _ if is_marker(&record) => return Err(marker_error(shown).into()),
@@ -154,13 +154,14 @@ fn delete(
     txn: &mut Transaction<'_>,
     target: &Target<'_>,
     version: u64,
-    (id, record): Found,
+    id: InodeId,
+    record: InodeRecord,
 ) -> Result<Kind, NamespaceError> {
     let outcome = VersionOutcome { id: version, is_marker: is_marker(&record) };
     let parent = InodeId(record.parent_id);
     if place_of(&record).is_some() {
         let top = stack(&txn.set, target).top_marker()?;
-        retire::remove(txn, (id, record))?;
+        retire::remove(txn, id, record)?;
         if outcome.is_marker && top.is_some_and(|(_, (newest, _))| newest == id) {
             promote(txn, target)?;
         }

@@ -12,8 +12,8 @@ use doldam_proto::wire::{
 };
 
 use super::{
-    Found, Spot, has_null_file, hidden_name, id_of, is_exempt, is_hidden, next_id, noncurrent,
-    place_of, read,
+    Spot, has_null_file, hidden_name, id_of, is_exempt, is_hidden, next_id, noncurrent, place_of,
+    read,
 };
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::usage::listed_in;
@@ -89,7 +89,11 @@ fn hide(txn: &mut Transaction<'_>, id: InodeId, mut record: InodeRecord, at: Non
 }
 
 /// Deletes a noncurrent version or a delete marker.
-pub(super) fn remove(txn: &mut Transaction<'_>, (id, record): Found) -> Result<(), NamespaceError> {
+pub(super) fn remove(
+    txn: &mut Transaction<'_>,
+    id: InodeId,
+    record: InodeRecord,
+) -> Result<(), NamespaceError> {
     if let Some(at) = place_of(&record) {
         versions::delete(&mut txn.set, at);
     }
@@ -105,7 +109,7 @@ pub(super) fn remove_null(
 ) -> Result<bool, NamespaceError> {
     match noncurrent(&txn.set, spot.bucket(), &spot.at.key, 0)? {
         Some((_, record)) if place_of(&record).is_some_and(|at| at.order > order) => Ok(false),
-        Some(older) => remove(txn, older).map(|()| true),
+        Some((id, older)) => remove(txn, id, older).map(|()| true),
         None => Ok(true),
     }
 }

@@ -80,8 +80,7 @@ pub(crate) fn list(
         }
         let directory = paths.of(InodeId(row.directory_id), row.stamp - 1)?;
         if is_hidden(&row.name) {
-            let above = (directory.as_str(), &top);
-            entries.extend(of_version(tables, caller, request, &timeline, above, row)?);
+            entries.extend(of_version(tables, caller, request, &timeline, &directory, &top, row)?);
             continue;
         }
         let is_match = is_wanted(request, &top, &directory, &row.name)
@@ -101,7 +100,8 @@ fn of_version(
     caller: &Caller,
     request: &ListHistoryRequest,
     timeline: &Timeline,
-    (bucket, top): (&str, &FsPath),
+    bucket: &str,
+    top: &FsPath,
     row: PastRecord,
 ) -> Result<Option<HistoryEntry>, StoreError> {
     let record = inodes::get(tables, InodeId(row.inode_id))?.unwrap_or_default();

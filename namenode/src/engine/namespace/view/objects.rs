@@ -65,7 +65,7 @@ pub(crate) fn explain_missing(
     match error {
         NamespaceError::Refused(FsError::NotFound { .. } | FsError::NotADirectory { .. }) => {
             bucket(tables, bucket_path)
-                .and_then(|id| version_path::missing(tables, caller, (id, bucket_path), path))
+                .and_then(|id| version_path::missing(tables, caller, id, bucket_path, path))
                 .map_or_else(|error| error, Into::into)
         }
         NamespaceError::Refused(_) | NamespaceError::Store(_) => error,

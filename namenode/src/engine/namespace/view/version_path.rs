@@ -81,7 +81,8 @@ impl<'p> Version<'p> {
 pub(super) fn missing(
     tables: &dyn Tables,
     caller: &Caller,
-    (bucket, bucket_path): (InodeId, &FsPath),
+    bucket: InodeId,
+    bucket_path: &FsPath,
     path: &FsPath,
 ) -> Result<FsError, NamespaceError> {
     let is_marker = |(_, record): &Found| versions::is_marker(record);
