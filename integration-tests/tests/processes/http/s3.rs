@@ -134,10 +134,13 @@ async fn a_missing_feature_reads_as_unused_and_cannot_be_changed() {
             gateway.get(&format!("/other{target}")).await.elements("Code"),
             ["NoSuchBucket"]
         );
-        for method in ["PUT", "DELETE"] {
+        // Locks exist, but an empty request does not change them.
+        let is_lock =
+            ["?object-lock", "?retention", "?legal-hold"].iter().any(|it| target.ends_with(it));
+        for (method, of_lock) in [("PUT", 400), ("DELETE", 405)] {
             assert_eq!(
                 gateway.ask(&format!("{method} /bucket{target}"), "", b"").await.status,
-                501
+                if is_lock { of_lock } else { 501 }
             );
         }
     }
