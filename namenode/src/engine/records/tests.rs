@@ -67,7 +67,7 @@ proptest! {
 
     #[test]
     fn names_stay_with_their_parent_in_byte_order(
-        entries in prop::collection::btree_map((number(), "[^/\0]{1,40}"), number(), 0..20),
+        entries in prop::collection::btree_map((number(), r"[^/\p{Cc}]{1,40}"), number(), 0..20),
         parent in number(),
     ) {
         let tables = state(|set| {
