@@ -3,6 +3,8 @@
 //! Freed space shows in the heartbeats only after the datanodes have deleted the replicas. So each eviction waits for
 //! that before the next is planned. Otherwise it would take far more than is needed.
 
+mod row_limit;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use crate::engine::cluster::history_room::{Demand, excess};
 use crate::engine::namespace::past::clock::TICK_MS;
 use crate::engine::namespace::past::expiry::evictable_space;
 use crate::engine::records::meta;
+use row_limit::RowLimit;
 
 /// The most rows of content that has lived for less than an hour.
 const SHORT_LIVED_MAX: Limit = Limit::new("namenode.short_lived_rows", 1_000_000);
@@ -30,8 +33,6 @@ const ROWS_PER_COMMAND: Limit = Limit::new("namenode.history_batch", 500);
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The longest wait for the deletions of an eviction. A busy cluster always has some queued.
 const DELETIONS_WAIT_MAX: Duration = Duration::from_mins(1);
-/// With this much free space, or a twentieth, the namenode's disk does not limit history. The alert comes earlier.
-const OWN_DISK_BYTES_ENOUGH: u64 = 2 << 30;
 
 /// What the writers and the [`HistoryKeeper`] tell each other.
 #[derive(Debug, Default)]
@@ -67,10 +68,6 @@ fn space_to_free(driver: &Driver, cluster_state: &ClusterState, demand: Demand) 
     }
 }
 
-const fn is_nearly_full(disk: Space) -> bool {
-    disk.available < disk.total / 20 && disk.available < OWN_DISK_BYTES_ENOUGH
-}
-
 /// The progress of an eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Eviction {
@@ -95,8 +92,7 @@ pub(super) struct HistoryKeeper {
     running: bool,
     eviction: Eviction,
     evicted_rows: Option<u64>,
-    /// The limit while the namenode's own disk is nearly full.
-    rows_max: Option<u64>,
+    row_limit: RowLimit,
 }
 
 impl HistoryKeeper {
@@ -111,7 +107,7 @@ impl HistoryKeeper {
             running: false,
             eviction: Eviction::None,
             evicted_rows: None,
-            rows_max: None,
+            row_limit: RowLimit::default(),
         }
     }
 
@@ -153,10 +149,9 @@ impl HistoryKeeper {
         room.is_freeing.store(self.eviction != Eviction::None, Ordering::Relaxed);
         let short_lived_max = SHORT_LIVED_MAX.get() as u64;
         let rows = state.short_lived_rows + state.lasting_rows;
-        // The store reuses the pages of removed rows, but does not shrink. So history stops growing, with some room.
-        self.rows_max = is_nearly_full(own_disk).then(|| self.rows_max.unwrap_or(rows - rows / 10));
+        let rows_max = self.row_limit.update(own_disk, rows);
         let is_flooded =
-            state.short_lived_rows > short_lived_max || self.rows_max.is_some_and(|max| rows > max);
+            state.short_lived_rows > short_lived_max || rows_max.is_some_and(|max| rows > max);
         if now < self.age_at && counters.past.is_some() && space_max.is_none() && !is_flooded {
             return None;
         }
@@ -167,7 +162,7 @@ impl HistoryKeeper {
             keep_ms: self.keep.as_millis() as u64,
             short_lived_max,
             space_max,
-            rows_max: self.rows_max,
+            rows_max,
             max_items: ROWS_PER_COMMAND.get() as u32,
         }))
     }

@@ -1,0 +1,62 @@
+//! Limits the rows of history while the namenode's own disk is nearly full.
+//!
+//! The store reuses the pages of removed rows, but does not shrink. So removing rows frees no space on the disk, and
+//! only stops the store's growth. The limit therefore falls in steps, and a disk that another program fills at once
+//! costs only one.
+
+use doldam_runtime::disk::Space;
+
+/// With this much free space, or a quarter, the disk does not limit history. By default, a checkpoint and the next
+/// segments of the log need up to 704 MiB.
+const BYTES_ENOUGH: u64 = 1 << 30;
+
+#[derive(Debug, Clone, Copy)]
+struct Step {
+    rows_max: u64,
+    /// The free space below which the next step follows. New rows may be much larger than those that they displace.
+    next_below: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RowLimit(Option<Step>);
+
+impl RowLimit {
+    /// Returns the most rows that history may keep, if it has `rows` on `disk`.
+    pub(super) fn update(&mut self, disk: Space, rows: u64) -> Option<u64> {
+        let less_a_tenth = |amount: u64| amount - amount / 10;
+        if disk.available >= BYTES_ENOUGH.min(disk.total / 4) {
+            self.0 = None;
+        } else if self.0.is_none_or(|step| disk.available < step.next_below) {
+            let rows = self.0.map_or(rows, |step| step.rows_max.min(rows));
+            let next_below = less_a_tenth(disk.available);
+            self.0 = Some(Step { rows_max: less_a_tenth(rows), next_below });
+        }
+        self.0.map(|step| step.rows_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn disk(total_mib: u64, available_mib: u64) -> Space {
+        Space { total: total_mib << 20, available: available_mib << 20 }
+    }
+
+    #[test]
+    fn history_leaves_room_for_a_checkpoint_on_disks_of_any_size() {
+        let limit = |disk| RowLimit::default().update(disk, 1000);
+        assert_eq!([disk(1 << 20, 1024), disk(4096, 1024), disk(512, 128)].map(limit), [None; 3]);
+        let short = [disk(1 << 20, 1023), disk(4096, 1023), disk(512, 127)];
+        assert_eq!(short.map(limit), [Some(900); 3]);
+        assert_eq!(limit(disk(0, 0)), None, "the disk has not been checked yet");
+    }
+
+    #[test]
+    fn the_limit_falls_only_while_the_disk_keeps_filling() {
+        let mut limit = RowLimit::default();
+        let limits =
+            [1000, 950, 890, 0, 0, 2000].map(|free| limit.update(disk(10_000, free), 1000));
+        assert_eq!(limits, [Some(900), Some(900), Some(810), Some(729), Some(729), None]);
+    }
+}
