@@ -36,6 +36,7 @@ const SETTLING: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROBER: &str = "probe";
 const PROBE_FILE: &str = "/probe";
+const LOAD: &str = "user.load";
 /// The free space of a small disk, and the log that each probe adds.
 const SMALL_DISK_BYTES: u64 = 640 << 10;
 const PROBE_LOG_BYTES: usize = 8 << 10;
@@ -116,14 +117,16 @@ impl Trial<'_> {
         leader.map_or_default(|leader| leader.group())
     }
 
-    /// Writes files for `time`, each with `log_bytes` of metadata, and checks that no write takes long.
+    /// Writes files for `time`, each with `log_bytes` more in the log, and checks that no write takes long.
     async fn probe(&self, time: Duration, log_bytes: usize) {
         let Some(client) = &self.client else { return sleep(time / 2).await };
         let end = Instant::now() + time;
         while Instant::now() < end {
             let write = async {
                 client.write(PROBE_FILE, "probe").await?;
-                client.set_xattr(PROBE_FILE, "user.load", vec![1; log_bytes], XattrMode::Any).await
+                client.set_xattr(PROBE_FILE, LOAD, vec![1; log_bytes], XattrMode::Any).await?;
+                // History would keep the attribute, so the store would grow as fast as the log.
+                client.remove_xattr(PROBE_FILE, LOAD).await
             };
             let written = timeout(PAUSE_MAX, write).await;
             self.expect(SHORT_PAUSE, matches!(written, Ok(Ok(()))), || format!("{written:?}"));
