@@ -115,6 +115,15 @@ pub(super) fn check_walk(
         .try_for_each(|need| target.check(need))
 }
 
+/// Whether a check has passed. A failure of the store is no denial.
+pub(super) fn is_granted(checked: Result<(), NamespaceError>) -> Result<bool, StoreError> {
+    match checked {
+        Ok(()) => Ok(true),
+        Err(NamespaceError::Refused(_)) => Ok(false),
+        Err(NamespaceError::Store(error)) => Err(error),
+    }
+}
+
 /// Returns the path of the file `id`, if `caller` may read it and could also have found it by its name. Ids can be
 /// guessed, unlike the names in a directory that may be searched but not listed.
 ///

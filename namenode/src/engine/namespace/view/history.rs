@@ -109,6 +109,9 @@ fn of_version(
     let key = at.map_or("", |at| &at.key);
     let path = format!("{bucket}/{key}");
     let (directory, name) = path.rsplit_once('/').unwrap_or_default();
+    let check_directory = || {
+        access::check(tables, caller, Protocol::Hadoop, Operation::List, &parse_path(directory)?)
+    };
     let is_listed = if request.follows_moves && caller.superuser {
         true
     } else {
@@ -116,9 +119,7 @@ fn of_version(
             && row.cause() == PastCause::Deleted
             && access::version::may_list(tables, caller, &record, key)?
             && may_list(tables, caller, bucket, row.stamp - 1)?
-            && parse_path(directory).is_ok_and(|above| {
-                access::check(tables, caller, Protocol::Hadoop, Operation::List, &above).is_ok()
-            })
+            && access::is_granted(check_directory())?
     };
     if !is_listed || !is_wanted(request, top, directory, name) {
         return Ok(None);
@@ -174,11 +175,7 @@ pub(super) fn may_list(
         super::place::find(tables, &path)?;
         access::check(tables, caller, Protocol::Hadoop, Operation::List, &path)
     };
-    match check() {
-        Ok(()) => Ok(true),
-        Err(NamespaceError::Refused(_)) => Ok(false),
-        Err(NamespaceError::Store(error)) => Err(error),
-    }
+    access::is_granted(check())
 }
 
 /// Finds the paths that directories had.

@@ -142,7 +142,7 @@ impl Walk<'_> {
                 return Ok((ListKeysResponse { entries, more: true }, open));
             }
             let Some(group) = group_of(&key) else {
-                if entry.record.file.is_none() && !self.is_open(&key, &entry) {
+                if entry.record.file.is_none() && !self.is_open(&key, &entry)? {
                     return Err(self.refusal(current, &key));
                 }
                 open.extend(
@@ -163,11 +163,11 @@ impl Walk<'_> {
     }
 
     /// Whether the walk may enter `directory`, whose keys start with `base`.
-    fn is_open(&self, base: &str, directory: &Entry) -> bool {
-        may_browse(&directory.record, self.caller)
+    fn is_open(&self, base: &str, directory: &Entry) -> Result<bool, StoreError> {
+        let check = || access::check_walk(self.tables, self.caller, directory.id, base);
+        Ok(may_browse(&directory.record, self.caller)
             && base.len() <= PATH_BYTES_MAX
-            && (!self.tables.is_moment()
-                || access::check_walk(self.tables, self.caller, directory.id, base).is_ok())
+            && (!self.tables.is_moment() || access::is_granted(check())?))
     }
 
     /// Explains why the walk may not enter the directory whose keys start with `base`.
@@ -195,7 +195,7 @@ impl Walk<'_> {
 
     /// Adds the level for `directory`, whose keys start with `base`. `from` is relative to that.
     fn enter(&mut self, base: String, directory: Entry, from: &str) -> Result<(), StoreError> {
-        let is_open = self.is_open(&base, &directory);
+        let is_open = self.is_open(&base, &directory)?;
         let is_key = is_open
             && from.is_empty()
             && !base.is_empty()
