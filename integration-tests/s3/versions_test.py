@@ -168,3 +168,18 @@ def test_the_sweep_adds_delete_markers_and_removes_lone_ones(binary, tmp_path):
         set_rules(s3, "logs", rules)
         assert s3.get_bucket_lifecycle_configuration(Bucket="logs")["Rules"] == rules
         wait_until("the sweep has run", lambda: contents(s3, "logs") == ({"old/k": [b"data"]}, ["old/k"]))
+
+
+def test_the_cli_sets_the_expiry_of_versions_and_keeps_it_when_other_ages_change(cluster, s3, versioned):
+    def rule_after(*options):
+        cluster.run("lifecycle", "set", f"/{versioned}", *options)
+        (rule,) = s3.get_bucket_lifecycle_configuration(Bucket=versioned)["Rules"]
+        return rule["NoncurrentVersionExpiration"], rule["Expiration"]
+
+    markers = {"ExpiredObjectDeleteMarker": True}
+    set_rules(s3, versioned, [{"ID": "a", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": markers}])
+    noncurrent = {"NoncurrentDays": 90, "NewerNoncurrentVersions": 3}
+    assert rule_after("--expire-versions-after", "90d", "--keep-versions", "3") == (noncurrent, markers)
+    assert rule_after("--abort-uploads-after", "1d") == (noncurrent, markers)
+    assert rule_after("--expire-after", "30d") == (noncurrent, {"Days": 30})
+    assert "except the newest 3" in cluster.run("lifecycle", "ls", f"/{versioned}").decode()

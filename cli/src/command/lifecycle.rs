@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use clap::{ArgGroup, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use doldam_client::Client;
 use doldam_proto::object::ObjectPath;
 use doldam_proto::wire::{BucketSettings, Lifecycle, LifecycleRule};
@@ -30,7 +30,8 @@ pub(crate) enum LifecycleCommand {
     #[command(group = ArgGroup::new("action").required(true).multiple(true), after_help = "\
 Examples:
   doldam lifecycle set /logs --prefix debug/ --expire-after 30d
-  doldam lifecycle set /reports --abort-uploads-after 1d")]
+  doldam lifecycle set /reports --abort-uploads-after 1d
+  doldam lifecycle set /reports --expire-versions-after 90d --keep-versions 3")]
     Set {
         /// The directory.
         #[arg(value_name = "PATH", value_parser = parse_remote)]
@@ -38,12 +39,8 @@ Examples:
         /// Apply the rule only to the paths that start with this text, relative to PATH.
         #[arg(long, value_name = "TEXT", value_parser = parse_prefix)]
         prefix: Option<String>,
-        /// Move files to the trash this long after they were last written, such as 30d. Whole days end at midnight UTC.
-        #[arg(long, group = "action", value_name = "DURATION", value_parser = parse_age)]
-        expire_after: Option<u64>,
-        /// Abort multipart uploads this long after they began.
-        #[arg(long, group = "action", value_name = "DURATION", value_parser = parse_age)]
-        abort_uploads_after: Option<u64>,
+        #[command(flatten)]
+        ages: Ages,
     },
     /// Remove rules.
     #[command(after_help = "Examples:\n  doldam lifecycle clear /logs --prefix debug/")]
@@ -68,6 +65,51 @@ Examples:
         #[arg(value_name = "PATH", value_parser = parse_remote)]
         path: Option<String>,
     },
+}
+
+/// What `lifecycle set` changes in a rule.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct Ages {
+    /// Delete files this long after they were last written, such as 30d. Whole days end at midnight UTC.
+    #[arg(long, group = "action", value_name = "DURATION", value_parser = parse_age)]
+    expire_after: Option<u64>,
+    /// Abort multipart uploads this long after they began.
+    #[arg(long, group = "action", value_name = "DURATION", value_parser = parse_age)]
+    abort_uploads_after: Option<u64>,
+    /// Delete the versions in the bucket PATH this long after they became noncurrent.
+    #[arg(long, group = "action", value_name = "DURATION", value_parser = parse_age)]
+    expire_versions_after: Option<u64>,
+    /// Keep this many of each key's noncurrent versions, whatever their age.
+    #[arg(long, value_name = "COUNT", requires = "expire_versions_after")]
+    keep_versions: Option<u32>,
+}
+
+impl Ages {
+    /// Returns a rule with these ages, and otherwise with the earliest that the `old` rules have.
+    fn merged_with(&self, old: &[LifecycleRule]) -> LifecycleRule {
+        let earliest = |field: fn(&LifecycleRule) -> u64| {
+            old.iter().filter(|rule| field(rule) != 0).min_by_key(|rule| field(rule))
+        };
+        let kept = |field| earliest(field).map_or(0, field);
+        let kept_versions =
+            earliest(|rule| rule.noncurrent_after_ms).map_or(0, |rule| rule.newer_noncurrent);
+        let expire_after_ms = self.expire_after.unwrap_or(kept(|rule| rule.expire_after_ms));
+        // S3 has no rule with both, and an age removes lone delete markers too.
+        let removes_markers =
+            expire_after_ms == 0 && old.iter().any(LifecycleRule::removes_delete_markers);
+        LifecycleRule {
+            expire_after_ms,
+            expire_at_ms: self.expire_after.map_or(kept(|rule| rule.expire_at_ms), |_| 0),
+            abort_after_ms: self.abort_uploads_after.unwrap_or(kept(|rule| rule.abort_after_ms)),
+            noncurrent_after_ms: self
+                .expire_versions_after
+                .unwrap_or(kept(|rule| rule.noncurrent_after_ms)),
+            newer_noncurrent: self.keep_versions.unwrap_or(kept_versions),
+            removes_delete_markers: removes_markers.then_some(true),
+            ..LifecycleRule::default()
+        }
+    }
 }
 
 impl LifecycleCommand {
@@ -116,6 +158,12 @@ struct RuleRecord {
     expire_at_ms: Option<u64>,
     /// The age in milliseconds at which multipart uploads are aborted, if any.
     abort_uploads_after_ms: Option<u64>,
+    /// The time in milliseconds after which noncurrent versions expire, if any.
+    expire_versions_after_ms: Option<u64>,
+    /// The number of each key's noncurrent versions that never expire.
+    keep_versions: u32,
+    /// Whether it removes delete markers that are the only version of their key.
+    remove_delete_markers: bool,
 }
 
 impl fmt::Display for RuleRecord {
@@ -127,6 +175,10 @@ impl fmt::Display for RuleRecord {
             self.expire_after_ms.map(|it| format!("files expire after {}", age(it))),
             self.expire_at_ms.map(|it| format!("files expire from {}", utc(it))),
             self.abort_uploads_after_ms.map(|it| format!("uploads are aborted after {}", age(it))),
+            self.expire_versions_after_ms
+                .map(|after| format!("noncurrent versions expire after {}", age(after))),
+            (self.keep_versions > 0).then(|| format!("except the newest {}", self.keep_versions)),
+            self.remove_delete_markers.then(|| "lone delete markers are removed".to_owned()),
             Some(format!("set by {}", self.user)),
         ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();
@@ -151,6 +203,7 @@ fn records(path: &str, lifecycle: Lifecycle) -> impl Iterator<Item = RuleRecord>
     let set = |value: u64| (value != 0).then_some(value);
     lifecycle.rules.into_iter().map(move |rule| RuleRecord {
         path: path.to_owned(),
+        remove_delete_markers: rule.removes_delete_markers(),
         id: rule.id,
         prefix: rule.prefix,
         enabled: !rule.is_disabled,
@@ -159,6 +212,8 @@ fn records(path: &str, lifecycle: Lifecycle) -> impl Iterator<Item = RuleRecord>
         expire_after_ms: set(rule.expire_after_ms),
         expire_at_ms: set(rule.expire_at_ms),
         abort_uploads_after_ms: set(rule.abort_after_ms),
+        expire_versions_after_ms: set(rule.noncurrent_after_ms),
+        keep_versions: rule.newer_noncurrent,
     })
 }
 
@@ -183,21 +238,12 @@ pub(crate) async fn run(session: &mut Session, mut command: LifecycleCommand) ->
                 ));
             }
         }
-        LifecycleCommand::Set { prefix, expire_after, abort_uploads_after, .. } => {
+        LifecycleCommand::Set { prefix, ages, .. } => {
             let prefix = prefix.unwrap_or_default();
             let old: Vec<_> =
                 rules.extract_if(.., |rule| rule.prefix == prefix && !rule.is_disabled).collect();
-            let kept = |field: fn(&LifecycleRule) -> u64| {
-                old.iter().map(field).filter(|it| *it != 0).min().unwrap_or(0)
-            };
-            rules.push(LifecycleRule {
-                id: format!("{:016x}", session.seams.random.next_u64()),
-                prefix,
-                expire_after_ms: expire_after.unwrap_or(kept(|it| it.expire_after_ms)),
-                expire_at_ms: if expire_after.is_some() { 0 } else { kept(|it| it.expire_at_ms) },
-                abort_after_ms: abort_uploads_after.unwrap_or(kept(|it| it.abort_after_ms)),
-                ..LifecycleRule::default()
-            });
+            let id = format!("{:016x}", session.seams.random.next_u64());
+            rules.push(LifecycleRule { id, prefix, ..ages.merged_with(&old) });
         }
     }
     if had_rules
