@@ -57,6 +57,12 @@ impl Call<'_> {
             "Suspended" => false,
             _ => return Err(malformed("Status must be Enabled or Suspended")),
         };
+        // The namenode refuses this too, but Terraform destroys a bucket only after exactly this message.
+        if !is_enabled && self.versioning().await?.is_some_and(|versioning| versioning.has_locks) {
+            return Err(Code::InvalidBucketState.because(
+                "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed.",
+            ));
+        }
         self.configure_versioning(VersioningChange::IsEnabled(is_enabled)).await
     }
 
