@@ -37,8 +37,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROBER: &str = "probe";
 const PROBE_FILE: &str = "/probe";
 const LOAD: &str = "user.load";
-/// The free space of a small disk, and the log that each probe adds.
-const SMALL_DISK_BYTES: u64 = 640 << 10;
+/// The free space of a small disk, and the log that each probe adds. The store grows by up to 1 MiB during the fault,
+/// and the log by about three.
+const SMALL_DISK_BYTES: u64 = 1536 << 10;
 const PROBE_LOG_BYTES: usize = 8 << 10;
 
 struct Trial<'a> {
