@@ -170,9 +170,9 @@ def test_the_sweep_adds_delete_markers_and_removes_lone_ones(binary, tmp_path):
         wait_until("the sweep has run", lambda: contents(s3, "logs") == ({"old/k": [b"data"]}, ["old/k"]))
 
 
-def test_the_cli_sets_the_expiry_of_versions_and_keeps_it_when_other_ages_change(cluster, s3, versioned):
+def test_the_cli_sets_the_expiry_of_versions_and_keeps_it_when_other_ages_change(cluster, ann, s3, versioned):
     def rule_after(*options):
-        cluster.run("lifecycle", "set", f"/{versioned}", *options)
+        cluster.run(*ann.options, "lifecycle", "set", f"/{versioned}", *options)
         (rule,) = s3.get_bucket_lifecycle_configuration(Bucket=versioned)["Rules"]
         return rule["NoncurrentVersionExpiration"], rule["Expiration"]
 
