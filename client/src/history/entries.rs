@@ -56,7 +56,7 @@ impl History {
         Ok(sent.await?.status.is_some())
     }
 
-    /// Copies the file or link `then` to `path`, in place of the file `now`.
+    /// Copies the content of the file or link `then` to `path`, in place of the file `now`.
     pub(super) async fn copy(
         &self,
         then: &FileStatus,
@@ -81,7 +81,7 @@ impl History {
             }
             (None, _) => drop(client.copy_as_new(&then.path, path, options).await?),
         }
-        self.copy_attributes(then, path).await
+        Ok(())
     }
 
     pub(super) async fn copy_attributes(

@@ -352,22 +352,30 @@ impl Job {
             None => {
                 self.history.client.create_dir(path, Permissions::PRIVATE).await?;
                 self.descend(step, Some(then), guide).await?;
-                self.history.copy_attributes(then, path).await?;
             }
         }
-        self.tell(RestoreEvent::Restored(path.clone())).await;
+        // The next pass would find a new directory in place, so this one must report the failure.
+        let event = match self.history.copy_attributes(then, path).await {
+            Ok(()) => RestoreEvent::Restored(path.clone()),
+            Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+            Err(error) => RestoreEvent::Skipped(path.clone(), Box::new(error)),
+        };
+        self.tell(event).await;
         Ok(())
     }
 }
 
-/// Whether two files have the same content, or two directories are the same one.
+/// Whether a file is `then` or a finished copy of it, or two directories are the same one.
 fn is_same(then: &FileStatus, now: &FileStatus) -> bool {
     if then.is_dir() || now.is_dir() || then.digest.is_none() || now.digest.is_none() {
         // The digest of a file that the user may not read is withheld.
         return (then.inode, then.length) == (now.inode, now.length)
             && (then.is_dir() || then.modified_ms == now.modified_ms);
     }
-    (then.digest, &then.link_target) == (now.digest, &now.link_target)
+    // A copy gets its time last, after the other attributes.
+    let has_attributes =
+        then.inode == now.inode || then.is_link() || then.modified_ms == now.modified_ms;
+    has_attributes && (then.digest, &then.link_target) == (now.digest, &now.link_target)
 }
 
 /// Whether users other than the owner can do more in the directory `now` than in `then`.

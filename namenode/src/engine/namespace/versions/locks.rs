@@ -5,23 +5,28 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::object::HEADERS_XATTR;
 use doldam_proto::wire::{
-    DefaultRetention, InodeRecord, ObjectLock, ObjectVersion, Retention, SnapshotLock, Versioning,
+    CopySource, DefaultRetention, InodeRecord, ObjectLock, ObjectVersion, Retention, SnapshotLock,
+    Versioning,
 };
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::settle::{is_closed, is_moved, is_rewritten};
-use super::{is_hidden, refusal};
+use super::{Spot, is_hidden, refusal};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::Protocol;
+use crate::engine::namespace::attributes::xattr;
 use crate::engine::namespace::past::clock::{micros, shown};
+use crate::engine::namespace::resolve::parse;
 use crate::engine::namespace::snapshot::protection::{LOCK_DAYS_MAX, is_over, now};
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{children, inodes};
-use crate::engine::tables::Table;
+use crate::engine::namespace::view::place::{self, Place};
+use crate::engine::records::{children, inodes, xattrs};
+use crate::engine::tables::{StoreError, Table, Tables};
 
 const DAY_MS: u64 = 86_400_000;
 /// Amazon's limit for a default retention.
@@ -101,11 +106,38 @@ pub(super) fn check_headers(txn: &Transaction<'_>) -> Result<(), NamespaceError>
             && let Some(before) = inodes::get(txn.set.base(), id)?
             && before.parent_id != 0
             && is_closed(&before)
+            && headers(txn.set.base(), id)? != headers(&txn.set, id)?
             && let Some(why) = obstacle(txn, &before)
         {
             return Err(refusal(txn.set.base(), id, why));
         }
     }
+    Ok(())
+}
+
+fn headers(tables: &dyn Tables, id: InodeId) -> Result<Option<Bytes>, StoreError> {
+    xattrs::get(tables, id, HEADERS_XATTR)
+}
+
+/// Gives the new file `id` the headers of the `source` that it copies, if its bucket locks it once it is closed. Nobody
+/// could set them afterwards.
+pub(in crate::engine::namespace) fn inherit_headers(
+    txn: &mut Transaction<'_>,
+    id: InodeId,
+    record: &mut InodeRecord,
+    source: &CopySource,
+) -> Result<(), NamespaceError> {
+    if txn.counters.last_version == 0
+        || Spot::of(&txn.set, record)?.is_none_or(|spot| spot.settings.retention.is_none())
+    {
+        return Ok(());
+    }
+    let inherited = match place::find(&txn.set, &parse(&source.path)?)? {
+        Place::Now(source) => headers(&txn.set, source)?,
+        Place::Then(past, source) => headers(&past, source)?,
+        Place::Snapshots(_) => None,
+    };
+    record.xattr_count = xattr::replace(txn, id, record.xattr_count, HEADERS_XATTR, inherited)?;
     Ok(())
 }
 

@@ -26,6 +26,7 @@ use crate::engine::namespace::resolve::{
 use crate::engine::namespace::snapshot::refuse_reserved;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::mkdir::make_missing;
+use crate::engine::namespace::versions::locks;
 use crate::engine::records::{children, damaged, inodes, leases, pending};
 use crate::engine::tables::Table;
 
@@ -94,7 +95,12 @@ pub(crate) fn create(
         ..FileRecord::default()
     };
     let record = txn.new_record(place.parent, place.name, permissions, Some(file))?;
-    let record = permissions::initial(txn, record, command)?;
+    let mut record = permissions::initial(txn, record, command)?;
+    if let Some(source) = command.access.as_ref().and_then(|access| access.source.as_deref())
+        && command.object.is_none()
+    {
+        locks::inherit_headers(txn, inode, &mut record, source)?;
+    }
     inodes::put(&mut txn.set, inode, &record);
     leases::put(&mut txn.set, client, inode);
     add_content(txn, command, &path, place.parent, inode).map(Kind::Create)
