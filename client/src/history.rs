@@ -44,7 +44,7 @@ pub struct HistoryStatus {
     pub keep_ms: u64,
     /// How long lasting entries are kept even then.
     pub guarantee_ms: u64,
-    /// The time from which nothing that lasted for an hour is missing, in milliseconds since the Unix epoch.
+    /// The time from which no entry is missing, in milliseconds since the Unix epoch.
     pub complete_from_ms: u64,
     /// The number of recorded changes.
     pub changes: u64,

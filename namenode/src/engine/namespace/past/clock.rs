@@ -5,6 +5,7 @@
 //! wrong clock neither ages history nor disorders it.
 
 use doldam_proto::FsError;
+use doldam_proto::path::moment_name;
 use doldam_proto::wire::{Era, PastCounters};
 use doldam_runtime::calendar;
 
@@ -107,9 +108,9 @@ impl Timeline {
         Ok(ends.filter(|(end_us, _)| *end_us < wall_us).max().map(|(_, last)| last))
     }
 
-    /// Returns the first stamp from which the view has everything that lasted.
+    /// Returns the first stamp from which the view has every entry.
     pub(crate) fn complete_from(&self) -> u64 {
-        self.counters.earliest.max(self.counters.lasting_from)
+        self.counters.earliest.max(self.counters.lasting_from).max(self.counters.uncrowded_from)
     }
 
     /// Returns the name under which `.snapshot` shows the tree at `stamp`.
@@ -119,14 +120,14 @@ impl Timeline {
         let is_exact = stamp >= self.complete_from() && self.stamp_at(wall_us) == Ok(Some(stamp));
         match time.filter(|_| is_exact) {
             Some(time) => format!("@{}", time.format(calendar::PATH_FORMAT)),
-            None => doldam_proto::path::moment_name(stamp),
+            None => moment_name(stamp),
         }
     }
 }
 
 /// Returns the stamp that a name in `.snapshot` stands for, or `None` if it is not the name of a moment.
 ///
-/// A time is refused if the view may lack lasting entries, because a program cannot tell. A stamp is not.
+/// A time is refused if the view may lack entries, because a program cannot tell. A stamp is not.
 pub(crate) fn stamp_of_name(
     tables: &dyn Tables,
     name: &str,
@@ -138,12 +139,23 @@ pub(crate) fn stamp_of_name(
         let stamp = number.parse().ok().filter(|stamp| issued.contains(stamp));
         return Ok(Some(stamp.ok_or_else(|| bad_time(format!("{name:?} is not in history")))?));
     }
+    if text.starts_with('v') {
+        let why = format!(
+            "{name:?} needs a version id of 16 hexadecimal digits or `null`, and then a key"
+        );
+        return Err(FsError::InvalidArgument { field: "version".to_owned(), why }.into());
+    }
     let wall_us = calendar::parse_micros(text).map_err(bad_time)?;
     match timeline.stamp_at(wall_us)? {
         Some(stamp) if stamp >= timeline.complete_from() => Ok(Some(stamp)),
-        Some(_) | None => {
+        stamp => {
             let (time, first) = (shown(wall_us), shown(timeline.wall_us(timeline.complete_from())));
-            Err(bad_time(format!("{time} is too early; history is complete after {first}")).into())
+            let partial = stamp.filter(|stamp| *stamp >= timeline.counters.earliest);
+            let hint = partial.map_or_default(|stamp| {
+                format!(", and .snapshot/{} has what remains of that time", moment_name(stamp))
+            });
+            let why = format!("{time} is too early; history is complete after {first}{hint}");
+            Err(bad_time(why).into())
         }
     }
 }

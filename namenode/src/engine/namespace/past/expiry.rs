@@ -71,7 +71,9 @@ pub(in crate::engine::namespace) fn age(
         {
             let row = past::require(&txn.set, at)?;
             if evicts {
-                note_eviction(counters(txn), &row);
+                let state = counters(txn);
+                note_eviction(state, &row);
+                state.uncrowded_from = state.uncrowded_from.max(row.stamp);
             }
             remove(txn, &row)?;
             (after, items) = (at, items + 1);

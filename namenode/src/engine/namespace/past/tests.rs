@@ -129,7 +129,8 @@ fn temporary_files_give_way_first_and_the_guarantee_holds() {
     administer(&mut world, "/", HistoryChange::GuaranteeMs(HOUR_MS)).unwrap();
     let evict = AgeHistoryCommand { space_max: Some(0), ..AGE };
     world.age(evict);
-    assert!(world.exists(&format!("{}/old", named(time))));
+    assert!(world.exists(&at(before, "/old")));
+    assert!(refusal(&world, &named(time)).contains("has what remains"), "it may lack a new file");
     world.run_for_an_hour();
     world.age(evict);
     assert_eq!((world.past().space, world.past().evicted_rows), (0, 2));
