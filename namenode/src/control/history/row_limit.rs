@@ -1,8 +1,8 @@
 //! Limits the rows of history while the namenode's own disk is nearly full.
 //!
 //! The store reuses the pages of removed rows, but does not shrink. So removing rows frees no space on the disk, and
-//! only stops the store's growth. The limit therefore falls in steps, and a disk that another program fills at once
-//! costs only one.
+//! only stops the store's growth. The limit therefore begins at the present number, and falls in steps. A disk that
+//! another program fills at once costs only one.
 
 use doldam_runtime::disk::Space;
 
@@ -27,9 +27,8 @@ impl RowLimit {
         if disk.available >= BYTES_ENOUGH.min(disk.total / 4) {
             self.0 = None;
         } else if self.0.is_none_or(|step| disk.available < step.next_below) {
-            let rows = self.0.map_or(rows, |step| step.rows_max.min(rows));
-            let next_below = less_a_tenth(disk.available);
-            self.0 = Some(Step { rows_max: less_a_tenth(rows), next_below });
+            let rows_max = self.0.map_or(rows, |step| less_a_tenth(step.rows_max.min(rows)));
+            self.0 = Some(Step { rows_max, next_below: less_a_tenth(disk.available) });
         }
         self.0.map(|step| step.rows_max)
     }
@@ -48,7 +47,7 @@ mod tests {
         let limit = |disk| RowLimit::default().update(disk, 1000);
         assert_eq!([disk(1 << 20, 1024), disk(4096, 1024), disk(512, 128)].map(limit), [None; 3]);
         let short = [disk(1 << 20, 1023), disk(4096, 1023), disk(512, 127)];
-        assert_eq!(short.map(limit), [Some(900); 3]);
+        assert_eq!(short.map(limit), [Some(1000); 3]);
         assert_eq!(limit(disk(0, 0)), None, "the disk has not been checked yet");
     }
 
@@ -57,6 +56,6 @@ mod tests {
         let mut limit = RowLimit::default();
         let limits =
             [1000, 950, 890, 0, 0, 2000].map(|free| limit.update(disk(10_000, free), 1000));
-        assert_eq!(limits, [Some(900), Some(900), Some(810), Some(729), Some(729), None]);
+        assert_eq!(limits, [Some(1000), Some(1000), Some(900), Some(810), Some(810), None]);
     }
 }
