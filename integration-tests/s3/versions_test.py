@@ -1,5 +1,6 @@
 """Versioning and object locks, through S3 and the other protocols."""
 
+import json
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -183,3 +184,43 @@ def test_the_cli_sets_the_expiry_of_versions_and_keeps_it_when_other_ages_change
     assert rule_after("--abort-uploads-after", "1d") == (noncurrent, markers)
     assert rule_after("--expire-after", "30d") == (noncurrent, {"Days": 30})
     assert "except the newest 3" in cluster.run("lifecycle", "ls", f"/{versioned}").decode()
+
+
+def test_a_restore_into_a_default_retention_keeps_headers_tags_and_owner(cluster, s3, locking):
+    default = {"Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}}
+    s3.put_object_lock_configuration(Bucket=locking, ObjectLockConfiguration=ENABLED | default)
+    for key in ("deleted", "replaced", "relabelled"):
+        put(s3, locking, key, b"page", ContentType="text/html", Metadata={"m": "1"}, Tagging="t=1")
+    before = moment()
+    s3.delete_object(Bucket=locking, Key="deleted")
+    put(s3, locking, "replaced", b"ransom")
+    put(s3, locking, "relabelled", b"page")
+    cluster.run("history", "restore", f"/{locking}", "--at", before)
+    restored = contents(s3, locking)
+    for key in ("deleted", "replaced", "relabelled"):
+        got = s3.get_object(Bucket=locking, Key=key)
+        assert (got["Body"].read(), got["ContentType"], got["Metadata"]) == (b"page", "text/html", {"m": "1"})
+        assert s3.get_object_tagging(Bucket=locking, Key=key)["TagSet"] == [{"Key": "t", "Value": "1"}]
+        assert json.loads(cluster.run("--json", "stat", f"/{locking}/{key}"))["owner"] == "ann"
+    cluster.run("history", "restore", f"/{locking}", "--at", before)
+    assert contents(s3, locking) == restored
+
+
+def test_a_batch_deletes_nothing_for_an_empty_version_id(s3, versioned):
+    put(s3, versioned, "k", b"data")
+    result = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": ""}]})
+    assert [error["Code"] for error in result["Errors"]] == ["InvalidArgument"]
+    assert contents(s3, versioned) == ({"k": [b"data"]}, [])
+
+
+def test_the_cli_refuses_an_expiry_of_versions_that_would_do_nothing_or_lose_a_rule(cluster, ann, s3, versioned):
+    put(s3, versioned, "sub/k", b"data")
+    with pytest.raises(RuntimeError, match="is not a bucket with versioning"):
+        cluster.run(*ann.options, "lifecycle", "set", f"/{versioned}/sub", "--expire-versions-after", "1d")
+    common = {"Status": "Enabled", "Filter": {"Prefix": ""}}
+    expiries = {"a": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 10}, "b": {"NoncurrentDays": 90}}
+    rules = [common | {"ID": name, "NoncurrentVersionExpiration": expiry} for name, expiry in expiries.items()]
+    set_rules(s3, versioned, rules)
+    with pytest.raises(RuntimeError, match="cannot be merged"):
+        cluster.run(*ann.options, "lifecycle", "set", f"/{versioned}", "--abort-uploads-after", "1d")
+    assert s3.get_bucket_lifecycle_configuration(Bucket=versioned)["Rules"] == rules

@@ -86,14 +86,40 @@ pub(crate) struct Ages {
 }
 
 impl Ages {
+    /// Fails if the rule for the directory `path` would do nothing, or could not replace all `old` rules.
+    async fn check(
+        &self,
+        client: &Client,
+        path: &str,
+        old: &[LifecycleRule],
+    ) -> Result<(), CommandError> {
+        let is_for_versions =
+            |rule: &LifecycleRule| rule.noncurrent_after_ms != 0 || rule.removes_delete_markers();
+        if old.len() > 1 && old.iter().any(is_for_versions) {
+            return Err(CommandError::request(
+                format!(
+                    "{path} has several rules with this prefix, and those for versions cannot be merged"
+                ),
+                "change them with an S3 client, or first remove them with `doldam lifecycle clear`",
+            ));
+        }
+        let settings = client.bucket_settings(path).await;
+        let settings = settings.map_err(CommandError::cluster("read the settings of", path))?;
+        if self.expire_versions_after.is_some() && settings.versioning.is_none() {
+            return Err(CommandError::request(
+                format!("{path} is not a bucket with versioning, so it has no versions to expire"),
+                "name the bucket itself, and select a part of it with --prefix",
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns a rule with these ages, and otherwise with the earliest that the `old` rules have.
     fn merged_with(&self, old: &[LifecycleRule]) -> LifecycleRule {
-        let earliest = |field: fn(&LifecycleRule) -> u64| {
-            old.iter().filter(|rule| field(rule) != 0).min_by_key(|rule| field(rule))
+        let kept = |field: fn(&LifecycleRule) -> u64| {
+            old.iter().map(field).filter(|age| *age != 0).min().unwrap_or(0)
         };
-        let kept = |field| earliest(field).map_or(0, field);
-        let kept_versions =
-            earliest(|rule| rule.noncurrent_after_ms).map_or(0, |rule| rule.newer_noncurrent);
+        let kept_versions = old.first().map_or(0, |rule| rule.newer_noncurrent);
         let expire_after_ms = self.expire_after.unwrap_or(kept(|rule| rule.expire_after_ms));
         // S3 has no rule with both, and an age removes lone delete markers too.
         let removes_markers =
@@ -242,6 +268,7 @@ pub(crate) async fn run(session: &mut Session, mut command: LifecycleCommand) ->
             let prefix = prefix.unwrap_or_default();
             let old: Vec<_> =
                 rules.extract_if(.., |rule| rule.prefix == prefix && !rule.is_disabled).collect();
+            ages.check(&client, &path, &old).await?;
             let id = format!("{:016x}", session.seams.random.next_u64());
             rules.push(LifecycleRule { id, prefix, ..ages.merged_with(&old) });
         }

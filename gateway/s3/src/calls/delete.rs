@@ -115,7 +115,7 @@ struct Named<'e> {
 impl<'e> Named<'e> {
     fn of(element: &'e Element) -> Result<Self, S3Error> {
         element.only(&["Key", "VersionId", "ETag"])?;
-        let version = element.optional("VersionId")?.filter(|version| !version.is_empty());
+        let version = element.optional("VersionId")?;
         Ok(Self { key: element.required("Key")?, version, etag: element.optional("ETag")? })
     }
 }
