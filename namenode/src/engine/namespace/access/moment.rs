@@ -24,7 +24,7 @@ pub(super) fn follow(
 ) -> Result<Option<Entry>, NamespaceError> {
     let below = &path.as_str()[path_prefix(path, depth).len()..];
     let plain = parse(&format!("{}/{below}", path_prefix(path, depth - 2)))?;
-    let today = ResolvedPath::follow(view.current().unwrap_or(view), caller, &plain)?.entry;
+    let today = ResolvedPath::follow(present(view), caller, &plain)?.entry;
     let Some(record) = inodes::get(view, ROOT_INODE)? else { return Ok(None) };
     let mut at = Entry { id: ROOT_INODE, record };
     for (depth, name) in plain.components().enumerate() {
@@ -59,6 +59,10 @@ pub(super) fn strictest(
     Ok(stricter(caller, then, Some(now)))
 }
 
+fn present(view: &dyn Tables) -> &dyn Tables {
+    view.current().filter(|_| !is_off(Safeguard::CheckPresentPermissions)).unwrap_or(view)
+}
+
 fn stricter(caller: &Caller, first: Entry, second: Option<Entry>) -> Entry {
     let rights = |entry: &Entry| {
         [&[Access::Read][..], &[Access::Read, Access::Enter]]
@@ -75,8 +79,7 @@ fn states(
     then: Entry,
     path: &dyn Fn() -> String,
 ) -> Result<[Entry; 2], NamespaceError> {
-    let current = view.current().filter(|_| !is_off(Safeguard::CheckPresentPermissions));
-    let tables = current.unwrap_or(view);
+    let tables = present(view);
     let now = Entry::read(tables, then.id)?;
     let mut at = last_parent(tables, &now)?.filter(|parent| parent.0 != then.record.parent_id);
     let mut way = CycleGuard::default();
