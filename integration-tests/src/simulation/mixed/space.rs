@@ -169,14 +169,16 @@ impl Trial<'_> {
         if work < 2 {
             retry(async || self.client.start_balance(1, None).await).await?;
         }
-        let path = format!("{DIRECTORY}/written");
+        // Replacing one file would fill history, and a writer waits for its eviction instead of failing.
+        let written = format!("{DIRECTORY}/written");
+        retry(async || self.client.mkdir(&written, true).await).await?;
         let fails_over_after = self.chance.below(3 * WRITES);
         for number in 0..WRITES {
             let bytes = bytes_of(ContentId((1 << 55) + 100 + number), 100);
-            let written = self.write(&path, &bytes, BLOCK_BYTES / 2).await;
-            let written = written.map_err(|error| Violation::new(ROOM, with_causes(&error)))?;
-            if written.under_replicated_blocks > 0 {
-                return Err(Violation::new(ROOM, format!("too few replicas: {written:?}")));
+            let report = self.write(&format!("{written}/{number}"), &bytes, BLOCK_BYTES / 2).await;
+            let report = report.map_err(|error| Violation::new(ROOM, with_causes(&error)))?;
+            if report.under_replicated_blocks > 0 {
+                return Err(Violation::new(ROOM, format!("too few replicas: {report:?}")));
             }
             if number == fails_over_after {
                 let leader = self.world.settings.server_of(self.world.group.last_leader());
@@ -185,7 +187,7 @@ impl Trial<'_> {
             }
             sleep(WRITE_PAUSE).await;
         }
-        retry(async || self.client.delete(&path, false).await).await.map(drop)
+        retry(async || self.client.delete(&written, true).await).await.map(drop)
     }
 
     async fn check_used(&self) -> Result<(), Violation> {
