@@ -3,9 +3,11 @@
 //! The oracle reads the disks, where hard links have one file id, and writes like any client.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use doldam_client::{Client, ClientError, CopyOptions, ErasureOptions, Scheme, WriteReport};
+use doldam_runtime::disk::Disk;
 use doldam_runtime::random::{Random, SeededRandom};
 use doldam_runtime::tasks::with_causes;
 use tokio::time::{Instant, sleep};
@@ -15,6 +17,7 @@ use crate::simulation::Violation;
 use crate::simulation::convergence::{HEALING_MAX, retry, until_healthy};
 use crate::simulation::disk::Faults;
 use crate::simulation::oracle::content::{ContentId, bytes_of};
+use crate::simulation::process::Incarnation;
 use crate::simulation::settings::{DATANODE_RESERVE_BYTES, pick};
 use crate::simulation::world::World;
 
@@ -34,6 +37,7 @@ const MOVES_END: Duration = Duration::from_secs(30);
 /// The number of writes while the disks are nearly full, and the pause after each.
 const WRITES: u64 = 10;
 const WRITE_PAUSE: Duration = Duration::from_millis(700);
+const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 struct Trial<'a> {
     world: &'a World,
@@ -185,9 +189,30 @@ impl Trial<'_> {
                 self.world.kill(leader, false, Duration::ZERO);
                 sleep(SPACE_KNOWN).await;
             }
-            sleep(WRITE_PAUSE).await;
+            self.watch_room(WRITE_PAUSE).await?;
         }
         retry(async || self.client.delete(&written, true).await).await.map(drop)
+    }
+
+    /// Checks for `time` that each disk has room for a client's block. A write needs only some, and is retried.
+    async fn watch_room(&self, time: Duration) -> Result<(), Violation> {
+        let (end, process) = (Instant::now() + time, Incarnation::new("operator", 1));
+        let free_on = |datanode: usize| {
+            let disk = self.world.servers.borrow()[1 + datanode].machine.disk_of(&process);
+            let space = disk.space(Path::new("/")).expect("every disk has a root");
+            space.available.saturating_sub(DATANODE_RESERVE_BYTES)
+        };
+        while Instant::now() < end {
+            let free: Vec<u64> = (0..self.world.settings.datanodes).map(free_on).collect();
+            if free.iter().any(|free| *free < BLOCK_BYTES / 2) {
+                return Err(Violation::new(
+                    ROOM,
+                    format!("the datanodes have {free:?} bytes free"),
+                ));
+            }
+            sleep(WATCH_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn check_used(&self) -> Result<(), Violation> {
