@@ -76,7 +76,7 @@ HistoryCommand 1 2 3 4
 ClockReading 1 2
 PastAccess 1 2 3 4
 PastCause 0 1 2 3 4 5
-PastCounters 1 2 3 4 5 6 7 8 9 10 11 12 13
+PastCounters 1 2 3 4 5 6 7 8 9 10 11 12 13 14
 PastRecord 1 2 3 4 5 6 7 8 9 10 11 12 13
 PurgeRows 1
 RowId 1 2
