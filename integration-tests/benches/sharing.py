@@ -33,11 +33,11 @@ FLOOD_CONNECTIONS = 64
 class Cluster:
     """A secured cluster with three datanodes, a gateway, and the users ann and bob."""
 
-    def __init__(self, binary: str, directory: Path) -> None:
+    def __init__(self, binary: str, directory: Path, settings: str) -> None:
         self.binary, self.directory = binary, directory
         self.servers: dict[str, subprocess.Popen[str]] = {}
         self.addresses: dict[str, str] = {}
-        (directory / "config.toml").touch()
+        (directory / "config.toml").write_text(settings)
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("DOLDAM_")}
         self.env["DOLDAM_CONFIG"] = str(directory / "config.toml")
 
@@ -87,9 +87,9 @@ class Cluster:
 
 
 @contextmanager
-def running(binary: str) -> Iterator[Cluster]:
+def running(binary: str, settings: str = "") -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory(prefix="sharing-") as directory:
-        cluster = Cluster(binary, Path(directory))
+        cluster = Cluster(binary, Path(directory), settings)
         try:
             cluster.start()
             yield cluster
