@@ -198,7 +198,7 @@ impl Store {
             unwritten: self.applied_index() > self.checkpointed_index(),
             flush_running: self.frozen.is_some(),
             raises_format: self.snapshot.version < u64::from(format::BASELINE)
-                || from_format.is_some_and(|(key, _)| key[..] == *format::KEY),
+                || from_format.is_some_and(|(key, _)| key.as_slice() == format::KEY),
         }
     }
 
@@ -277,13 +277,14 @@ impl Tables for Store {
         self.reader().get(table, key)
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.reader().scan(table, from, visit)
+        self.reader().scan_prefix(table, prefix, from, visit)
     }
 }
 
@@ -322,18 +323,21 @@ impl Tables for Reader<'_> {
         Ok(value)
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         let Store { active, frozen, snapshot, .. } = self.store;
         let older = frozen.as_deref().map(|frozen| frozen.range(table, from));
         let changes = overlay::Newest::new(active.range(table, from), older);
-        // `seen` makes the read depend on each change that it passes, including deletions and the first change past the
-        // end of the scan. Overestimating the dependency is harmless.
+        let changes = changes.map(|(key, entry)| (key.as_slice(), entry));
+        let changes = changes.take_while(|(key, _)| key.starts_with(prefix));
+        // `seen` makes the read depend on each change that it passes, including deletions and the first change after
+        // `visit` breaks. Overestimating the dependency is harmless.
         let changes = changes.map(|(key, entry)| (key, self.seen(entry)));
-        Change::scan_over(|merge| snapshot.scan(table, from, merge), changes, visit)
+        Change::scan_over(|merge| snapshot.scan(table, prefix, from, merge), changes, visit)
     }
 }

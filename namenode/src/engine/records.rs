@@ -119,9 +119,8 @@ fn scan(
     visit: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
 ) -> Result<(), StoreError> {
     let mut failure = None;
-    tables.scan(table, from, &mut |key, value| {
-        let Some(rest) = key.strip_prefix(prefix) else { return ControlFlow::Break(()) };
-        visit(rest, value).unwrap_or_else(|error| {
+    tables.scan_prefix(table, prefix, from, &mut |key, value| {
+        visit(&key[prefix.len()..], value).unwrap_or_else(|error| {
             failure = Some(error);
             ControlFlow::Break(())
         })

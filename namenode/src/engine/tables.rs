@@ -1,6 +1,6 @@
 //! The interface between the engine and the metadata store: ordered tables of byte keys and values.
 //!
-//! [`apply`](super::namespace) reads the state only through `get` and `scan`. Its changes go to a [`WriteSet`], which
+//! [`apply`](super::namespace) reads the state only through lookups and scans. Its changes go to a [`WriteSet`], which
 //! is applied atomically. Keys are big-endian, so their byte order matches their numeric order. Each table's key layout
 //! is documented in that table's source file.
 
@@ -168,6 +168,21 @@ pub trait Tables {
     /// Fails if the store cannot be read.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
+    /// Visits the entries in key order, starting at `from`, until `visit` breaks or a key does not start with `prefix`.
+    /// `from` must not be before `prefix`.
+    ///
+    /// `visit` does not see deleted keys, so only `prefix` keeps a scan from passing all those that follow its range.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    fn scan_prefix(
+        &self,
+        table: Table,
+        prefix: &[u8],
+        from: Bound<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError>;
+
     /// Visits the entries in key order, starting at `from`, until `visit` breaks or the table ends.
     ///
     /// # Errors
@@ -177,7 +192,9 @@ pub trait Tables {
         table: Table,
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
-    ) -> Result<(), StoreError>;
+    ) -> Result<(), StoreError> {
+        self.scan_prefix(table, &[], from, visit)
+    }
 
     /// Returns the current state, if these tables show a snapshot or a past moment.
     fn current(&self) -> Option<&dyn Tables> {

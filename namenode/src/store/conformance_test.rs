@@ -133,16 +133,25 @@ impl Subject for JournaledStore {
 enum Step {
     Apply(Vec<(Table, Vec<u8>, Option<Vec<u8>>)>),
     KeepHouse(u8),
-    Scan(Table, Bound<Vec<u8>>, usize),
+    /// The start is relative to the prefix.
+    Scan {
+        table: Table,
+        prefix: Vec<u8>,
+        from: Bound<Vec<u8>>,
+        count: usize,
+    },
 }
 
 fn table() -> impl Strategy<Value = Table> {
     prop::sample::select(vec![Table::Meta, Table::Children, Table::Misreplicated])
 }
 
-/// Generates keys from a small set, so that they collide. Some are prefixes of others, and one is empty.
+/// Generates keys from a small set, so that they collide. Some are prefixes of others, and one is empty. Some differ
+/// only after eight bytes, and some are too long to be stored inline.
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    prop::collection::vec(prop::sample::select(vec![0, 1, 255]), 0..4)
+    let end = prop::collection::vec(prop::sample::select(vec![0, 1, 255]), 0..4);
+    let zeros = prop::sample::select(vec![0, 0, 0, 7, 23]);
+    (zeros, end).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -155,8 +164,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => prop::collection::vec((table(), key(), value), 0..8).prop_map(Step::Apply),
         3 => any::<u8>().prop_map(Step::KeepHouse),
-        2 => (table(), from, 1..10_usize)
-            .prop_map(|(table, from, count)| Step::Scan(table, from, count)),
+        3 => (table(), key(), from, 1..10_usize)
+            .prop_map(|(table, prefix, from, count)| Step::Scan { table, prefix, from, count }),
     ]
 }
 
@@ -164,12 +173,13 @@ fn step() -> impl Strategy<Value = Step> {
 fn scan(
     tables: &dyn Tables,
     table: Table,
+    prefix: &[u8],
     from: Bound<&[u8]>,
     count: usize,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut found = Vec::new();
     tables
-        .scan(table, from, &mut |key, value| {
+        .scan_prefix(table, prefix, from, &mut |key, value| {
             assert!(found.len() < count, "visited after a break");
             found.push((key.to_vec(), value.to_vec()));
             if found.len() == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -181,6 +191,7 @@ fn scan(
 fn expected(
     model: &Model,
     table: Table,
+    prefix: &[u8],
     from: Bound<&[u8]>,
     count: usize,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -189,15 +200,17 @@ fn expected(
         Bound::Included(from) => key >= from,
         Bound::Excluded(from) => key > from,
     };
-    let of_table = model.iter().filter(|((of, key), _)| *of == table && inside(key));
+    let of_table = model
+        .iter()
+        .filter(|((of, key), _)| *of == table && key.starts_with(prefix) && inside(key));
     of_table.map(|((_, key), value)| (key.clone(), value.clone())).take(count).collect()
 }
 
 fn check_all(tables: &dyn Tables, model: &Model) {
     for table in Table::ALL {
-        let all = scan(tables, table, Bound::Unbounded, usize::MAX);
-        assert_eq!(all, expected(model, table, Bound::Unbounded, usize::MAX), "{table:?}");
-        for key in [&[][..], &[0], &[1], &[255], &[0, 1], &[1, 0, 255]] {
+        let all = scan(tables, table, &[], Bound::Unbounded, usize::MAX);
+        assert_eq!(all, expected(model, table, &[], Bound::Unbounded, usize::MAX), "{table:?}");
+        for key in [&[][..], &[0], &[1], &[255], &[0, 1], &[1, 0, 255], &[0; 9], &[0; 25]] {
             let value = tables.get(table, key).unwrap();
             let expected = model.get(&(table, key.to_vec()));
             assert_eq!(value.as_deref(), expected.map(Vec::as_slice), "{table:?} {key:?}");
@@ -224,9 +237,15 @@ fn behaves_like_ordered_maps<S: Subject>(steps: Vec<Step>) {
                 subject.apply(changes);
             }
             Step::KeepHouse(choice) => subject.run_housekeeping(choice),
-            Step::Scan(table, from, count) => subject.with_tables(&mut |tables| {
+            Step::Scan { table, prefix, from, count } => subject.with_tables(&mut |tables| {
+                let prefix = &prefix[..prefix.len().div_ceil(2)];
+                let from = match from.as_ref().map(|rest| [prefix, rest].concat()) {
+                    Bound::Unbounded if !prefix.is_empty() => Bound::Included(prefix.to_vec()),
+                    from => from,
+                };
                 let from = from.as_ref().map(Vec::as_slice);
-                assert_eq!(scan(tables, table, from, count), expected(&model, table, from, count));
+                let found = scan(tables, table, prefix, from, count);
+                assert_eq!(found, expected(&model, table, prefix, from, count));
             }),
         }
         subject.with_tables(&mut |tables| check_all(tables, &model));

@@ -265,8 +265,8 @@ impl Database {
                 let mut open = transaction.open_table(definition(table))?;
                 for (key, entry) in changes {
                     match &entry.change {
-                        Change::Put(value) => open.insert(key.as_ref(), value.as_ref()),
-                        Change::Delete => open.remove(key.as_ref()),
+                        Change::Put(value) => open.insert(key.as_slice(), value.as_ref()),
+                        Change::Delete => open.remove(key.as_slice()),
                     }?;
                 }
             }
@@ -409,6 +409,7 @@ impl Snapshot {
     pub(super) fn scan(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
@@ -419,7 +420,7 @@ impl Snapshot {
             let (key, value) = self
                 .monitor
                 .run(WHAT, || Ok::<_, redb::StorageError>((key.value(), value.value())))?;
-            if visit(key, value).is_break() {
+            if !key.starts_with(prefix) || visit(key, value).is_break() {
                 break;
             }
         }

@@ -6,12 +6,33 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
+use smallvec::SmallVec;
 
 use crate::engine::tables::{Change, Changes, Table};
 
-/// The memory that an entry uses besides its key and value: two `Bytes`, an index, a share of a partly full map node,
-/// and the allocator's overhead for two small allocations. Measured from the resident memory after 50,000 creates.
+/// The memory that an entry uses besides its key and value: its share of a partly full map node, and the allocator's
+/// overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 192;
+
+/// A key that is ordered like its bytes. A search compares it within the map's node, and mostly as one integer.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    /// The first eight bytes, padded with zeros. In most tables they are an inode id.
+    head: u64,
+    bytes: SmallVec<[u8; 24]>,
+}
+
+impl Key {
+    fn new(bytes: &[u8]) -> Self {
+        let mut head = [0; size_of::<u64>()];
+        head.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);
+        Self { head: u64::from_be_bytes(head), bytes: SmallVec::from_slice(bytes) }
+    }
+
+    pub(super) fn as_slice(&self) -> &[u8] {
+        &self.bytes
+    }
+}
 
 /// The last change of a key, and the command that made it.
 #[derive(Debug, Clone)]
@@ -23,7 +44,7 @@ pub(super) struct Entry {
 /// An in-memory layer over the database, with the changes of the commands up to one journal index.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Overlay {
-    tables: [BTreeMap<Bytes, Entry>; Table::COUNT],
+    tables: [BTreeMap<Key, Entry>; Table::COUNT],
     applied: JournalIndex,
     bytes: usize,
 }
@@ -43,15 +64,15 @@ impl Overlay {
         );
         self.applied = index;
         for (table, key, change) in changes.into_entries() {
-            self.insert(table, key, change);
+            self.insert(table, &key, change);
         }
     }
 
-    fn insert(&mut self, table: Table, key: Bytes, change: Change) {
+    fn insert(&mut self, table: Table, key: &[u8], change: Change) {
         let key_bytes = key.len() + ENTRY_OVERHEAD_BYTES;
         self.bytes += value_bytes(&change);
         let entry = Entry { change, index: self.applied };
-        match self.tables[table.index()].insert(key, entry) {
+        match self.tables[table.index()].insert(Key::new(key), entry) {
             Some(replaced) => self.bytes -= value_bytes(&replaced.change),
             None => self.bytes += key_bytes,
         }
@@ -59,12 +80,12 @@ impl Overlay {
 
     /// Returns the last change of `key`, if this overlay has one.
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Option<&Entry> {
-        self.tables[table.index()].get(key)
+        self.tables[table.index()].get(&Key::new(key))
     }
 
     /// Returns the changes of one table in key order, starting at `from`.
     pub(super) fn range(&self, table: Table, from: Bound<&[u8]>) -> Range<'_> {
-        self.tables[table.index()].range::<[u8], _>((from, Bound::Unbounded))
+        self.tables[table.index()].range((from.map(Key::new), Bound::Unbounded))
     }
 
     pub(super) const fn applied(&self) -> JournalIndex {
@@ -81,7 +102,7 @@ fn value_bytes(change: &Change) -> usize {
     change.value().map_or(0, Bytes::len)
 }
 
-pub(super) type Range<'a> = btree_map::Range<'a, Bytes, Entry>;
+pub(super) type Range<'a> = btree_map::Range<'a, Key, Entry>;
 
 /// Merges the changes of two overlays in key order. If both change a key, the newer overlay wins.
 #[derive(Debug)]
@@ -97,7 +118,7 @@ impl<'a> Newest<'a> {
 }
 
 impl<'a> Iterator for Newest<'a> {
-    type Item = (&'a Bytes, &'a Entry);
+    type Item = (&'a Key, &'a Entry);
 
     fn next(&mut self) -> Option<Self::Item> {
         let (Some((newer, _)), Some((older, _))) = (self.newer.peek(), self.older.peek()) else {
@@ -159,10 +180,10 @@ mod tests {
         let [newer, older] =
             [&newer, &older].map(|overlay| overlay.range(Table::Inodes, Bound::Unbounded));
         let merged: Vec<_> = Newest::new(newer, Some(older))
-            .map(|(key, entry)| (key.clone(), entry.change.clone(), entry.index.0))
+            .map(|(key, entry)| (key.as_slice(), entry.change.clone(), entry.index.0))
             .collect();
         let expected =
             [("a", put("1"), 2), ("b", put("2"), 1), ("c", Change::Delete, 2), ("d", put("3"), 1)];
-        assert_eq!(merged, expected.map(|(key, change, by)| (Bytes::from(key), change, by)));
+        assert_eq!(merged, expected.map(|(key, change, by)| (key.as_bytes(), change, by)));
     }
 }

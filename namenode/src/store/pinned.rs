@@ -93,13 +93,14 @@ impl Tables for PinnedState {
         self.0.get(table, key)
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.0.scan(table, from, visit)
+        self.0.scan_prefix(table, prefix, from, visit)
     }
 }
 
@@ -108,12 +109,13 @@ impl Tables for LastCheckpoint {
         self.snapshot.get(table, key)
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.snapshot.scan(table, from, visit)
+        self.snapshot.scan(table, prefix, from, visit)
     }
 }

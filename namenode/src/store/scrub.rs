@@ -81,7 +81,7 @@ impl Scrubber {
         while let Some(table) = Table::ALL.get(self.table) {
             let after = self.after.take();
             let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let scanned = open.snapshot.scan(*table, from, &mut |key, _| {
+            let scanned = open.snapshot.scan(*table, &[], from, &mut |key, _| {
                 if open.database.bytes_read() < limit {
                     return ControlFlow::Continue(());
                 }

@@ -34,10 +34,10 @@ impl Change {
         }
     }
 
-    /// Runs `scan` as if its table had the `changes`, which are in key order and start where it starts.
+    /// Runs `scan` as if its table had the `changes`, which are in key order and cover the same keys.
     pub(crate) fn scan_over<'a>(
         scan: impl FnOnce(&mut Visit<'_>) -> Result<(), StoreError>,
-        changes: impl Iterator<Item = (&'a Bytes, &'a Self)>,
+        changes: impl Iterator<Item = (&'a [u8], &'a Self)>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         let mut changes = changes.peekable();
@@ -56,15 +56,14 @@ impl Change {
 
     /// Visits the changes up to and including `key`, and then the base entry unless a change replaced it.
     fn visit_merged<'a>(
-        changes: &mut Peekable<impl Iterator<Item = (&'a Bytes, &'a Self)>>,
+        changes: &mut Peekable<impl Iterator<Item = (&'a [u8], &'a Self)>>,
         key: &[u8],
         value: &[u8],
         visit: &mut Visit<'_>,
     ) -> ControlFlow<()> {
-        while let Some((changed, change)) = changes.next_if(|(changed, _)| changed.as_ref() <= key)
-        {
+        while let Some((changed, change)) = changes.next_if(|(changed, _)| *changed <= key) {
             change.visit(changed, visit)?;
-            if changed.as_ref() == key {
+            if changed == key {
                 return ControlFlow::Continue(());
             }
         }
@@ -183,13 +182,15 @@ impl Tables for WriteSet<'_> {
         }
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        let changes = self.changes.range(table, from);
-        Change::scan_over(|merge| self.base.scan(table, from, merge), changes, visit)
+        let changes = self.changes.range(table, from).map(|(key, change)| (&key[..], change));
+        let changes = changes.take_while(|(key, _)| key.starts_with(prefix));
+        Change::scan_over(|merge| self.base.scan_prefix(table, prefix, from, merge), changes, visit)
     }
 }

@@ -40,15 +40,17 @@ impl Tables for MemoryTables {
         Ok(self.tables[table.index()].get(key).cloned())
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         // The result is ignored, because the caller already knows whether its `visit` broke.
         let _ = self.tables[table.index()]
             .range::<[u8], _>((from, Bound::Unbounded))
+            .take_while(|(key, _)| key.starts_with(prefix))
             .try_for_each(|(key, value)| visit(key, value));
         Ok(())
     }

@@ -136,21 +136,24 @@ impl Tables for MomentView<'_> {
         }
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         match (table, from) {
-            (Table::Children, Bound::Excluded(after)) => self.scan_children(after, visit),
+            (Table::Children, Bound::Excluded(after)) if prefix.len() == size_of::<InodeId>() => {
+                self.scan_children(after, visit)
+            }
             (Table::Blocks | Table::Xattrs, Bound::Included(key) | Bound::Excluded(key)) => {
-                self.version(children::parent_of(key)?)?.scan(table, from, visit)
+                self.version(children::parent_of(key)?)?.scan_prefix(table, prefix, from, visit)
             }
             (Table::Inodes | Table::Children | Table::Blocks | Table::Xattrs, _) => {
                 unreachable!("a past moment cannot scan {table:?} from {from:?}")
             }
-            _ => self.tables.scan(table, from, visit),
+            _ => self.tables.scan_prefix(table, prefix, from, visit),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::engine::records::{BREAK, CONTINUE, blocks, history};
 use crate::engine::tables::{StoreError, Table, Tables, Visit};
 
 /// The number of history records read per batch, counting those of all directories. It is small because a scan may need
-/// few of them: a listing stops at the end of its directory.
+/// few of them.
 const HISTORY_BATCH: usize = 128;
 
 /// The tables as one snapshot sees them. Records outside the snapshot's directory have unspecified values.
@@ -69,12 +69,20 @@ impl<'t> SnapshotView<'t> {
 
     /// Reads the next batch of the `History` table from the key `from`, and returns the saved values that replace
     /// current ones in this snapshot.
-    fn kept(&self, table: Table, from: Bound<&[u8]>) -> Result<HistoryBatch, StoreError> {
+    fn kept(
+        &self,
+        table: Table,
+        prefix: &[u8],
+        from: Bound<&[u8]>,
+    ) -> Result<HistoryBatch, StoreError> {
         let mut found: Vec<(Bytes, HistoryRecord)> = Vec::new();
         let mut last = Bytes::new();
         let mut looked_at = 0;
         let mut end = None;
         history::scan_table(self.tables, table, from, &mut |(_, key, root, id), record| {
+            if !key.starts_with(prefix) {
+                return BREAK;
+            }
             if looked_at >= HISTORY_BATCH && last != key {
                 end = Some(last.clone());
                 return BREAK;
@@ -98,7 +106,7 @@ impl<'t> SnapshotView<'t> {
 /// A snapshot's saved old values for a contiguous range of keys.
 struct HistoryBatch {
     entries: Entries,
-    /// The last key of the range; `None` if the range extends to the end of the table.
+    /// The last key of the range; `None` if the range extends to the end of the scan.
     end: Option<Bytes>,
 }
 
@@ -120,22 +128,23 @@ impl Tables for SnapshotView<'_> {
         self.tables.get(table, key)
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         if !is_kept(table) {
-            return self.tables.scan(table, from, visit);
+            return self.tables.scan_prefix(table, prefix, from, visit);
         }
         let mut from = from.map(Bytes::copy_from_slice);
         loop {
             let HistoryBatch { entries: mut kept, end } =
-                self.kept(table, from.as_ref().map(|key| &key[..]))?;
+                self.kept(table, prefix, from.as_ref().map(|key| &key[..]))?;
             let mut broke = false;
             let start = from.as_ref().map(|key| &key[..]);
-            self.tables.scan(table, start, &mut |key, value| {
+            self.tables.scan_prefix(table, prefix, start, &mut |key, value| {
                 if end.as_ref().is_some_and(|end| key > end.as_ref()) {
                     return ControlFlow::Break(());
                 }

@@ -265,13 +265,14 @@ impl Tables for Counting<'_> {
         self.tables.get(table, key)
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.tables.scan(table, from, &mut |key, value| {
+        self.tables.scan_prefix(table, prefix, from, &mut |key, value| {
             self.seen.set(self.seen.get() + 1);
             visit(key, value)
         })

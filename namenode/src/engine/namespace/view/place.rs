@@ -47,13 +47,14 @@ impl Tables for Past<'_> {
         self.tables().get(table, key)
     }
 
-    fn scan(
+    fn scan_prefix(
         &self,
         table: Table,
+        prefix: &[u8],
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.tables().scan(table, from, visit)
+        self.tables().scan_prefix(table, prefix, from, visit)
     }
 
     fn current(&self) -> Option<&dyn Tables> {
