@@ -36,6 +36,7 @@ pub mod access;
 pub mod apply;
 pub(crate) mod attributes;
 mod block_map;
+mod changed_inodes;
 pub(crate) mod crowding;
 pub(crate) mod erasure;
 mod format;

@@ -8,6 +8,7 @@ use doldam_proto::wire::{Command, Outcome};
 use super::access::{Protocol, TreeChecks};
 use super::attributes::{self, acl, census, owners, policy, recount_usage, usage, xattr};
 use super::block_map::{node, replica, restore_guard};
+use super::changed_inodes::ChangedInodes;
 use super::retry_cache::{Lookup, StaleRequests};
 use super::snapshot::{self, copy_on_write, deleted_open_files, lost_bytes};
 use super::transaction::{Finished, Transaction};
@@ -100,7 +101,8 @@ fn outcome_and_changes(
     safe_mode::check(&txn, change)?;
     txn.authorize(Protocol::Native, |check| check.change(change))?;
     let mut kind = dispatch(&mut txn, change)?;
-    versions::settle::settle(&mut txn, &mut kind)?;
+    let mut changed = ChangedInodes::default();
+    versions::settle::settle(&mut txn, &mut changed, &mut kind)?;
     // Abandoning a write and deleting are exempt from quotas.
     let gives_up =
         matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_))
@@ -116,13 +118,14 @@ fn outcome_and_changes(
     let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };
     let is_limited = (request.is_some() || of_hadoop.is_some()) && !gives_up && !ignores_quotas;
     erasure::settle(&mut txn)?;
-    past::record::settle(&mut txn)?;
-    usage::settle(&mut txn, is_limited)?;
+    past::record::settle(&mut txn, &mut changed)?;
+    usage::settle(&mut txn, &mut changed, is_limited)?;
     copy_on_write::keep(&mut txn)?;
     lost_bytes::settle(&mut txn)?;
     crowding::settle(&mut txn)?;
-    erasure::backlog::settle(&mut txn)?;
-    owners::settle(&mut txn, is_limited && owners::is_limited(hadoop::common(change)))?;
+    erasure::backlog::settle(&mut txn, &mut changed)?;
+    let is_limited = is_limited && owners::is_limited(hadoop::common(change));
+    owners::settle(&mut txn, &mut changed, is_limited)?;
     let outcome = Outcome { kind: Some(kind), ..Outcome::default() };
     if let Some(request) = request
         && of_hadoop.is_none_or(|command| hadoop::must_remember(&txn, command))

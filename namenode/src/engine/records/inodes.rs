@@ -68,20 +68,6 @@ pub(crate) fn decode_value(value: bytes::Bytes) -> Result<InodeRecord, StoreErro
     decode(Table::Inodes, value)
 }
 
-/// Returns the inodes that `set` changes, in id order, each with its new record or `None` if it is deleted.
-pub(crate) fn changed(
-    set: &WriteSet<'_>,
-) -> Result<Vec<(InodeId, Option<InodeRecord>)>, StoreError> {
-    let changes = set.changes().range(Table::Inodes, Bound::Unbounded);
-    let decoded = changes.map(|(key, change)| {
-        let id = InodeId(u64::from_be_bytes(exactly(Table::Inodes, key)?));
-        let record =
-            change.value().map(|value| decode(Table::Inodes, value.clone())).transpose()?;
-        Ok((id, record))
-    });
-    decoded.collect()
-}
-
 /// Visits every inode in order of ids.
 pub(crate) fn scan_all(
     tables: &dyn Tables,

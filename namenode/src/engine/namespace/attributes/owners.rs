@@ -30,6 +30,7 @@ use doldam_proto::wire::{
 
 use super::census;
 use super::usage::QuotaViolation;
+use crate::engine::namespace::changed_inodes::{ChangedInode, ChangedInodes};
 use crate::engine::namespace::snapshot::mirrored;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::{NamespaceError, past};
@@ -78,29 +79,33 @@ pub(crate) fn payer_for(
 
 /// Updates the usage of the users whose records the command changed. With `is_limited`, rejects the command if it
 /// exceeds a quota.
-pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), NamespaceError> {
+pub(crate) fn settle(
+    txn: &mut Transaction<'_>,
+    changed: &mut ChangedInodes,
+    is_limited: bool,
+) -> Result<(), NamespaceError> {
     if !census::has_begun(&txn.counters) {
         return Ok(());
     }
     let (mut ledger, base) = (Ledger::default(), txn.set.base());
     // The inodes whose owner changed. Their blocks and attributes move to the new owner as a whole.
     let mut given_away = BTreeSet::new();
-    for (id, after) in inodes::changed(&txn.set)? {
+    for &ChangedInode { id, ref before, ref after, .. } in &*changed.of(txn)? {
         if !census::has_counted(&txn.counters, id) {
             continue;
         }
-        match (if txn.is_new(id) { None } else { inodes::get(base, id)? }, after) {
-            (Some(was), Some(is)) if payer(&was) != payer(&is) => {
-                ledger.add_inode(base, id, &was, REMOVED)?;
-                ledger.add_inode(&txn.set, id, &is, 1)?;
+        match (before, after) {
+            (Some(was), Some(is)) if payer(was) != payer(is) => {
+                ledger.add_inode(base, id, was, REMOVED)?;
+                ledger.add_inode(&txn.set, id, is, 1)?;
                 given_away.insert(id);
             }
             (Some(was), Some(is)) if was.parent_id != 0 && is.parent_id == 0 => {
-                ledger.add(payer(&is), 0, 0);
+                ledger.add(payer(is), 0, 0);
             }
-            (None, Some(is)) => ledger.add(payer(&is), 1, is.link_target.len() as u64),
+            (None, Some(is)) => ledger.add(payer(is), 1, is.link_target.len() as u64),
             (Some(was), None) => {
-                ledger.add(payer(&was), REMOVED, (was.link_target.len() as u64).wrapping_neg());
+                ledger.add(payer(was), REMOVED, (was.link_target.len() as u64).wrapping_neg());
             }
             (Some(_), Some(_)) | (None, None) => {}
         }

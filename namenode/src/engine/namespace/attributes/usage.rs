@@ -29,6 +29,7 @@ use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecor
 use super::census;
 use crate::engine::features::{Rules, counts_entries};
 use crate::engine::namespace::access::visibility::restriction;
+use crate::engine::namespace::changed_inodes::{ChangedInode, ChangedInodes};
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::versions;
@@ -113,10 +114,15 @@ impl<'r> DiffKey<'r> {
     }
 }
 
+pub(in crate::engine) fn has_same_access(was: &InodeRecord, is: &InodeRecord) -> bool {
+    (was.permissions, &was.owner, &was.group, &was.acl)
+        == (is.permissions, &is.owner, &is.group, &is.acl)
+}
+
 fn has_same_attributes(was: &InodeRecord, is: &InodeRecord) -> bool {
     let replication = |record: &InodeRecord| record.file.as_ref().map(|file| file.replication);
-    (was.permissions, &was.owner, &was.group, &was.acl, was.modified_ms, replication(was))
-        == (is.permissions, &is.owner, &is.group, &is.acl, is.modified_ms, replication(is))
+    has_same_access(was, is)
+        && (was.modified_ms, replication(was)) == (is.modified_ms, replication(is))
 }
 
 fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 12] {
@@ -172,7 +178,11 @@ fn names(totals: &DirectoryTotals) -> u64 {
 
 /// Updates the content summaries for the command's changes. With `is_limited`, rejects the command if it exceeds a
 /// quota.
-pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), NamespaceError> {
+pub(crate) fn settle(
+    txn: &mut Transaction<'_>,
+    changed: &mut ChangedInodes,
+    is_limited: bool,
+) -> Result<(), NamespaceError> {
     if !txn.counters.totals_kept {
         return Ok(()); // Totals are computed before any client is served.
     }
@@ -184,9 +194,8 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
     for (directory, more) in txn.added_below.iter().filter(|(id, _)| id.0 != 0) {
         add(ledger.direct.entry(*directory).or_default(), more);
     }
-    for (id, after) in inodes::changed(&txn.set)? {
-        let before = if txn.is_new(id) { None } else { inodes::get(txn.set.base(), id)? };
-        ledger.note(txn, id, before.as_ref(), after.as_ref())?;
+    for ChangedInode { id, before, after, .. } in &*changed.of(txn)? {
+        ledger.note(txn, *id, before.as_deref(), after.as_deref())?;
     }
     if last != 0 && txn.follows(Rules::Applications) {
         ledger.note_xattrs_and_policies(txn)?;
@@ -293,8 +302,7 @@ impl UsageDeltas {
         if before.or(after).is_some_and(|record| record.file.is_none()) {
             match before.zip(after).filter(|(was, is)| was.parent_id == is.parent_id) {
                 Some((was, is))
-                    if (was.permissions, &was.owner, &was.group, &was.acl)
-                        == (is.permissions, &is.owner, &is.group, &is.acl)
+                    if has_same_access(was, is)
                         && was.versioning.is_some() == is.versioning.is_some() =>
                 {
                     return Ok(());

@@ -13,6 +13,7 @@ use doldam_proto::wire::{InodeRecord, UpdateBacklog};
 use super::policy::Goal;
 use super::shape::split_bytes_min;
 use crate::engine::features::Rules;
+use crate::engine::namespace::changed_inodes::{ChangedInode, ChangedInodes};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::backlog::{self, Entry};
 use crate::engine::records::{blocks, crowded, inodes, stripes};
@@ -55,7 +56,10 @@ pub(in crate::engine::namespace) fn begin(txn: &mut Transaction<'_>) -> Result<(
 }
 
 /// Updates the backlog for the command's changes.
-pub(in crate::engine::namespace) fn settle(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
+pub(in crate::engine::namespace) fn settle(
+    txn: &mut Transaction<'_>,
+    changed_inodes: &mut ChangedInodes,
+) -> Result<(), StoreError> {
     if !txn.counters.erasure_coding {
         return Ok(());
     }
@@ -69,13 +73,14 @@ pub(in crate::engine::namespace) fn settle(txn: &mut Transaction<'_>) -> Result<
             changed.insert(blocks::parse_key(key)?.0);
         }
     }
-    for (id, after) in inodes::changed(&txn.set)? {
-        let Some(after) = after.filter(|it| it.parent_id != 0 || id == ROOT_INODE) else {
+    for &ChangedInode { id, ref before, ref after, .. } in &*changed_inodes.of(txn)? {
+        let Some(after) = after.as_ref().filter(|after| after.parent_id != 0 || id == ROOT_INODE)
+        else {
             backlog::delete(&mut txn.set, id)?;
             continue;
         };
         if after.file.as_ref().map_or(!txn.is_new(id), |it| is_large(it.length, it.block_bytes))
-            && inodes::get(txn.set.base(), id)?.is_none_or(|it| relevant(&it) != relevant(&after))
+            && before.as_ref().is_none_or(|before| relevant(before) != relevant(after))
         {
             changed.insert(id);
         }

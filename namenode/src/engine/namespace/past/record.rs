@@ -9,7 +9,8 @@ use doldam_proto::wire::{Ending, InodeRecord, PastAccess, PastCause, PastRecord,
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::{clock, counters, ending, exemption, expiry, is_on, named_by, stamps};
-use crate::engine::namespace::attributes::usage::{listed_in, own};
+use crate::engine::namespace::attributes::usage::{has_same_access, listed_in, own};
+use crate::engine::namespace::changed_inodes::ChangedInodes;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::delete::is_empty;
 use crate::engine::namespace::versions::is_hidden;
@@ -21,25 +22,28 @@ const LASTING_US: u64 = 3_600_000_000;
 /// The most versions of one file.
 pub(super) const VERSIONS_MAX: u32 = 1000;
 
-pub(in crate::engine::namespace) fn settle(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
+pub(in crate::engine::namespace) fn settle(
+    txn: &mut Transaction<'_>,
+    changed: &mut ChangedInodes,
+) -> Result<(), StoreError> {
     if txn.counters.past.is_none() {
         return Ok(());
     }
-    for (id, after) in inodes::changed(&txn.set)? {
-        let Some(after) = after else { continue };
-        let before = if txn.is_new(id) { None } else { inodes::get(txn.set.base(), id)? };
+    for inode in changed.of(txn)? {
+        let id = inode.id;
+        let Some(after) = &mut inode.after else { continue };
         let is_listed = |record: &InodeRecord| id == ROOT_INODE || listed_in(record).is_some();
         let mut change = Change { txn, id, after };
-        let has_changed = match before {
-            Some(before) if is_listed(&before) => change.note_from(&before)?,
-            _ if !is_listed(&change.after) => false,
+        let has_changed = match &inode.before {
+            Some(before) if is_listed(before) => change.note_from(before)?,
+            _ if !is_listed(change.after) => false,
             Some(before) if before.parent_id == 0 => change.note_return().map(|()| true)?,
             Some(_) | None => change.note_birth().map(|()| true)?,
         };
         if has_changed {
-            let after = change.after;
-            inodes::put(&mut txn.set, id, &after);
-            if stamps(&after).versions > VERSIONS_MAX {
+            let versions = stamps(change.after).versions;
+            inode.store(txn);
+            if versions > VERSIONS_MAX {
                 expiry::drop_a_version(txn, id)?;
             }
         }
@@ -64,7 +68,7 @@ pub(in crate::engine::namespace) fn end_walk(
 struct Change<'c, 't> {
     txn: &'c mut Transaction<'t>,
     id: InodeId,
-    after: InodeRecord,
+    after: &'c mut InodeRecord,
 }
 
 impl Change<'_, '_> {
@@ -106,10 +110,10 @@ impl Change<'_, '_> {
 
     /// Handles an inode that had a name. Returns whether its stamps have changed.
     fn note_from(&mut self, before: &InodeRecord) -> Result<bool, StoreError> {
-        let after = &self.after;
+        let after = &*self.after;
         if (before.parent_id, &before.name) != (after.parent_id, &after.name) {
             self.note_departure(before)?;
-        } else if before.file.is_none() && access_of(before) != access_of(after) {
+        } else if before.file.is_none() && !has_same_access(before, after) {
             if !is_off(Safeguard::RecordPermissions) {
                 self.add_own_row(before, PastCause::Permissions, true, 0)?;
                 self.note_name()?;

@@ -9,6 +9,7 @@ use doldam_proto::wire::{InodeRecord, ObjectVersion};
 
 use super::{Spot, bucket, id_of, is_exempt, is_hidden, locks, next_id, refusal, retire};
 use crate::engine::namespace::attributes::usage::{listed_in, shown_in};
+use crate::engine::namespace::changed_inodes::{ChangedInode, ChangedInodes};
 use crate::engine::namespace::resolve::parse;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::{NamespaceError, view};
@@ -16,6 +17,7 @@ use crate::engine::records::inodes;
 
 pub(in crate::engine::namespace) fn settle(
     txn: &mut Transaction<'_>,
+    changed: &mut ChangedInodes,
     outcome: &mut Kind,
 ) -> Result<(), NamespaceError> {
     if txn.counters.last_version == 0 {
@@ -23,19 +25,18 @@ pub(in crate::engine::namespace) fn settle(
     }
     retire::add_markers(txn)?;
     locks::check_headers(txn)?;
-    for (id, after) in inodes::changed(&txn.set)? {
+    for &ChangedInode { id, ref before, ref after, .. } in &*changed.of(txn)? {
         let Some(after) = after else { continue };
-        let before = if txn.is_new(id) { None } else { inodes::get(txn.set.base(), id)? };
         if after.file.is_none() {
-            before.map(|before| bucket::check_move(txn, id, &before, &after)).transpose()?;
+            before.as_ref().map(|before| bucket::check_move(txn, id, before, after)).transpose()?;
             continue;
         }
         if let Some(before) = before.as_ref().filter(|before| listed_in(before).is_some()) {
-            locks::check(txn, id, before, &after)?;
-            check_rewrite(txn, id, before, &after)?;
+            locks::check(txn, id, before, after)?;
+            check_rewrite(txn, id, before, after)?;
         }
-        if listed_in(&after).is_some() {
-            label(txn, id, before.as_ref(), after)?;
+        if listed_in(after).is_some() {
+            label(txn, id, before.as_deref(), InodeRecord::clone(after))?;
         }
     }
     if let Kind::Complete(completed) = outcome
