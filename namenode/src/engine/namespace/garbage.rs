@@ -66,10 +66,13 @@ pub(super) fn collect(
         } else if has_holds && holds::is_held(&txn.set, id)? {
             holds::park(&mut txn.set, id);
             true
-        } else if is_kept(txn, id)? {
-            wait_for_snapshots(txn, id, &mut entry, &mut left)?
         } else {
-            collect_inode(txn, id, &mut entry, &mut left)?
+            let record = inodes::require(&txn.set, id)?;
+            if is_kept(txn, id, &record)? {
+                wait_for_snapshots(txn, id, record, &mut entry, &mut left)?
+            } else {
+                collect_inode(txn, id, &record, &mut entry, &mut left)?
+            }
         };
         if is_done {
             garbage::delete(&mut txn.set, position);
@@ -102,9 +105,9 @@ fn change_holds(txn: &mut Transaction<'_>, changes: &HoldChanges) -> Result<(), 
 }
 
 /// Whether history or a snapshot still contains an unlinked inode.
-fn is_kept(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
+fn is_kept(txn: &Transaction<'_>, id: InodeId, record: &InodeRecord) -> Result<bool, StoreError> {
     let has_history = txn.counters.past.is_some();
-    if has_history && past::keeps(&inodes::require(&txn.set, id)?) {
+    if has_history && past::keeps(record) {
         return Ok(true);
     }
     Ok((has_history || txn.counters.last_snapshot != 0)
@@ -116,20 +119,21 @@ fn is_kept(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
 fn wait_for_snapshots(
     txn: &mut Transaction<'_>,
     id: InodeId,
+    mut inode: InodeRecord,
     entry: &mut GarbageRecord,
     left: &mut usize,
 ) -> Result<bool, NamespaceError> {
-    let inode = inodes::require(&txn.set, id)?;
     if inode.file.is_none() {
         collect_directory(txn, id, entry, left)?;
+        inode = inodes::require(&txn.set, id)?;
     } else if !past::is_retired(&inode) {
         collect_unseen_blocks(txn, id, entry, left)?;
+        inode = inodes::require(&txn.set, id)?;
     }
     if *left == 0 {
         return Ok(false);
     }
-    let inode = inodes::require(&txn.set, id)?;
-    if !inode.is_uncharged && mirrored::keep_alone(txn, id)? {
+    if !inode.is_uncharged && mirrored::keep_alone(txn, id, &inode)? {
         if past::is_retired(&inode) {
             // Its blocks are read to take them out of the quota.
             let blocks = inode.file.as_ref().map_or(0, |file| file.block_count as usize);
@@ -148,10 +152,10 @@ fn wait_for_snapshots(
 fn collect_inode(
     txn: &mut Transaction<'_>,
     id: InodeId,
+    record: &InodeRecord,
     entry: &mut GarbageRecord,
     left: &mut usize,
 ) -> Result<bool, NamespaceError> {
-    let record = inodes::require(&txn.set, id)?;
     if let Some(file) = &record.file {
         if file.pending.is_some() {
             deleted_open_files::give_up(txn, id)?;
@@ -163,7 +167,7 @@ fn collect_inode(
     if *left == 0 {
         return Ok(false);
     }
-    xattr::collect(txn, id, &record)?;
+    xattr::collect(txn, id, record)?;
     if record.file.is_none() {
         erasure::policy::collect(txn, id)?;
         schedules::delete(&mut txn.set, id)?;
@@ -277,12 +281,15 @@ fn collectable_entries(
     directory: InodeId,
     names: Vec<(String, InodeId)>,
 ) -> Result<Vec<(String, InodeId, InodeRecord)>, StoreError> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
     // Only an unlinked file can leave its owner's quota, enter history, or become a version.
     let above = inodes::require(&txn.set, directory)?;
-    let waits = is_kept(txn, directory)?
+    let waits = is_kept(txn, directory, &above)?
         && past::ending(&above).is_none()
         && versions::place_of(&above).is_none()
-        && !mirrored::keep_alone(txn, directory)?;
+        && !mirrored::keep_alone(txn, directory, &above)?;
     let mut resolver = VisibilityResolver::new(&txn.set);
     let mut found = Vec::new();
     for (name, id) in names {

@@ -45,6 +45,11 @@ pub(in crate::engine::namespace) fn age(
     state.earliest = state.earliest.max(expired_to);
     let budget = command.max_items.clamp(1, ITEMS_MAX);
     let mut items = 0;
+    let oldest_of = |queue| {
+        let positions = past::queued(&txn.set, queue, Position::default(), budget as usize)?;
+        Ok::<_, StoreError>(positions.into_iter().peekable())
+    };
+    let mut oldest = [oldest_of(Queue::ShortLived)?, oldest_of(Queue::Lasting)?];
     // What has expired goes first, so that it makes room before anything else does.
     for (queue, evicts) in [
         (Queue::ShortLived, false),
@@ -64,10 +69,9 @@ pub(in crate::engine::namespace) fn age(
                 }
             }
         };
-        let mut after = Position::default();
+        let oldest = &mut oldest[queue as usize];
         while items < budget
-            && let Some(at) = past::queued(&txn.set, queue, after, 1)?.pop()
-            && is_due(counters(txn), at)
+            && let Some(at) = oldest.next_if(|at| is_due(counters(txn), *at))
         {
             let row = past::require(&txn.set, at)?;
             if evicts {
@@ -76,7 +80,7 @@ pub(in crate::engine::namespace) fn age(
                 state.uncrowded_from = state.uncrowded_from.max(row.stamp);
             }
             remove(txn, &row)?;
-            (after, items) = (at, items + 1);
+            items += 1;
         }
     }
     Ok(Kind::Garbage(GarbageOutcome { more: items == budget, items }))

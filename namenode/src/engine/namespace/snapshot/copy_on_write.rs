@@ -227,7 +227,7 @@ pub(crate) fn detach_block(
     block: &BlockRecord,
 ) -> Result<(), StoreError> {
     let is_uncharged = txn.detached_blocks_inode.is_none()
-        && (mirrored::keep_alone(txn, write.id)?
+        && (mirrored::keep_alone(txn, write.id, &inodes::require(&txn.set, write.id)?)?
             || (past::is_on(&txn.counters) && !is_seen(&txn.set, write.id)?));
     if is_uncharged {
         format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;

@@ -3,13 +3,14 @@
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::mirror::{KINDS, is_snapshot_name};
+use doldam_proto::wire::InodeRecord;
 
 use super::visibility::VisibilityResolver;
 use crate::engine::features::Rules;
 use crate::engine::namespace::access::Protocol;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::{NamespaceError, past};
-use crate::engine::records::{BREAK, CONTINUE, inodes, snapshots};
+use crate::engine::records::{BREAK, CONTINUE, snapshots};
 use crate::engine::tables::StoreError;
 
 /// Rejects the name of a mirror's snapshot, unless the caller is a superuser.
@@ -44,10 +45,15 @@ pub(crate) fn is_mirrors(
 }
 
 /// Whether history or a mirror's snapshots contain the inode `id`, and no other snapshots do.
-pub(crate) fn keep_alone(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
-    let record = inodes::require(&txn.set, id)?;
-    let ranges = VisibilityResolver::new(&txn.set).of_inode(id, &record)?;
-    let mut is_alone = !ranges.is_empty() || past::is_retired(&record);
+pub(crate) fn keep_alone(
+    txn: &Transaction<'_>,
+    id: InodeId,
+    record: &InodeRecord,
+) -> Result<bool, StoreError> {
+    let mut resolver = VisibilityResolver::new(&txn.set);
+    resolver.only_versions = txn.counters.last_snapshot == 0;
+    let ranges = resolver.of_inode(id, record)?;
+    let mut is_alone = !ranges.is_empty() || past::is_retired(record);
     for range in ranges {
         snapshots::scan(&txn.set, InodeId(range.root_id), "", &mut |name, snapshot| {
             is_alone &=
