@@ -200,13 +200,18 @@ pub(crate) async fn finish_restore(
             "restore the attributes of",
             "the parent directories",
         ))?;
+    warn_of_ownership(messages, count);
+    Ok(())
+}
+
+/// Warns if `count` restored entries lack attributes that the user may not set.
+pub(crate) fn warn_of_ownership(messages: &Messages, count: u64) {
     if count > 0 {
         messages.warn(&format!(
             "only a superuser can restore the owner, group or quotas of {}",
             counted(count, "entry", "entries")
         ));
     }
-    Ok(())
 }
 
 /// Gives the owner full access to the existing directory `target`, so that it can be filled. An earlier copy may have

@@ -111,6 +111,45 @@ fn an_undo_keeps_the_work_of_other_users() {
 }
 
 #[test]
+fn a_restore_warns_if_a_copy_gets_another_owner() {
+    let cluster = Cluster::start();
+    cluster.store("/in/f", "f");
+    for line in ["mkdir /out", "chmod 777 /in /out", "chmod 644 /in/f", "chown ann /in/f"] {
+        cluster.line(line).ok();
+    }
+    let time = now(&cluster);
+    cluster.line("mv /in/f /out/f").ok();
+    let mut as_bob = cluster.command();
+    as_bob.env("DOLDAM_USER", "bob").args(["history", "restore", "/in", "--at", &time]);
+    crate::support::finish(&mut as_bob, b"").ok().says(&["owner, group or quotas of 1 entry"]);
+    assert_eq!(cluster.line("--json stat /in/f").ok().json()[0]["owner"], "bob");
+}
+
+#[test]
+fn a_restore_by_copy_opens_nothing_that_is_closed_now_or_was_then() {
+    let cluster = Cluster::start();
+    for name in ["closed", "opened", "revoked", "moved/f"] {
+        cluster.store(&format!("/d/{name}"), "old");
+    }
+    let run_all = |lines: &[&str]| lines.iter().for_each(|line| drop(cluster.line(line).ok()));
+    run_all(&["chmod 644 /d/closed", "chmod 600 /d/opened /d/revoked", "chmod 755 /d/moved"]);
+    run_all(&["setfacl -m user:eve:r-- /d/revoked"]);
+    let time = now(&cluster);
+    run_all(&["truncate 1 /d/closed", "truncate 1 /d/opened", "truncate 1 /d/revoked"]);
+    run_all(&["chmod 600 /d/closed", "chmod 644 /d/opened", "setfacl -x user:eve /d/revoked"]);
+    run_all(&["mv /d/moved /moved", "chmod 700 /moved"]);
+
+    cluster.line(&format!("history restore /d --at {time}")).ok();
+    for name in ["closed", "opened", "revoked", "moved/f"] {
+        let path = format!("/d/{name}");
+        assert_eq!(cluster.content(&path), b"old");
+        let mut as_eve = cluster.command();
+        as_eve.env("DOLDAM_USER", "eve").args(["cat", &path]);
+        crate::support::finish(&mut as_eve, b"").expect(5);
+    }
+}
+
+#[test]
 fn a_wrong_time_is_explained_and_changes_nothing() {
     let cluster = Cluster::start();
     cluster.store("/d/f", "f");

@@ -91,9 +91,11 @@ class DoldamHistory:
 
     def _restore(self, path: Path, when: When, by: str | None, dry_run: bool) -> Restored:
         history = self._client().history()
-        restored, removed, skipped, has_gaps = history.restore(self._path(path), _time(when), by, dry_run)
+        restored, removed, skipped, has_gaps, unowned = history.restore(self._path(path), _time(when), by, dry_run)
         if has_gaps:
             warnings.warn("history has given up entries since that time; some may be missing", stacklevel=3)
+        if unowned:
+            warnings.warn(f"only a superuser can restore the owner, group or quotas of {unowned} paths", stacklevel=3)
         result = Restored(restored, removed)
         if skipped:
             error = IncompleteRestoreError(f"not restored: {len(skipped)} of the paths; the first: {skipped[0][1]}")

@@ -12,8 +12,9 @@ use crate::process::{Local, wait};
 /// Whether the milliseconds count back from now, instead of from the Unix epoch.
 type Time = (bool, u64);
 type Change = (String, String, u64, String, &'static str, bool, u64);
-/// The restored, the removed and the skipped paths, and whether history has given up entries.
-type Restored = (Vec<String>, Vec<String>, Vec<(String, String)>, bool);
+/// The restored, the removed and the skipped paths, whether history has given up entries, and the number of copies that
+/// lack their owner.
+type Restored = (Vec<String>, Vec<String>, Vec<(String, String)>, bool, u64);
 
 fn when(time: Time) -> When {
     let (is_ago, milliseconds) = time;
@@ -64,6 +65,7 @@ impl History {
                     all.2.push((path.to_string(), error.to_string()));
                 }
                 RestoreEvent::Incomplete { .. } => all.3 = true,
+                RestoreEvent::OwnershipLost(_) => all.4 += 1,
                 _ => {}
             }
             ready(Ok(all))

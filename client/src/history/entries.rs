@@ -84,14 +84,12 @@ impl History {
         Ok(())
     }
 
+    /// Returns whether the user could also set the owner, the group and the quotas.
     pub(super) async fn copy_attributes(
         &self,
         then: &FileStatus,
         path: &FsPath,
-    ) -> Result<(), ClientError> {
-        self.client
-            .copy_attributes(&then.path, then, path.as_str(), Preserve::RESTORE)
-            .await
-            .map(drop)
+    ) -> Result<bool, ClientError> {
+        self.client.copy_attributes(&then.path, then, path.as_str(), Preserve::RESTORE).await
     }
 }

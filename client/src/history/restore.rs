@@ -34,6 +34,9 @@ pub struct RestoreOptions {
 pub enum RestoreEvent {
     /// This path has its earlier file or directory again.
     Restored(FsPath),
+    /// This restored path is a copy, and lacks its earlier owner, group or quotas, which only a superuser can set. It
+    /// comes in addition to [`Restored`](Self::Restored).
+    OwnershipLost(FsPath),
     /// This newer entry was moved to history.
     Removed(FsPath),
     /// This path was not restored, for the given reason. The restore goes on.
@@ -167,7 +170,7 @@ impl Job {
                 let then = client.stat(self.version_of(above)).await?;
                 if !self.history.reinstate(&then.path, above.as_str(), None, None).await? {
                     client.create_dir(above, Permissions::PRIVATE).await?;
-                    self.history.copy_attributes(&then, above).await?;
+                    self.copy_attributes(&then, above).await?;
                 }
                 self.tell(RestoreEvent::Restored(above.clone())).await;
             }
@@ -355,12 +358,19 @@ impl Job {
             }
         }
         // The next pass would find a new directory in place, so this one must report the failure.
-        let event = match self.history.copy_attributes(then, path).await {
+        let event = match self.copy_attributes(then, path).await {
             Ok(()) => RestoreEvent::Restored(path.clone()),
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
             Err(error) => RestoreEvent::Skipped(path.clone(), Box::new(error)),
         };
         self.tell(event).await;
+        Ok(())
+    }
+
+    async fn copy_attributes(&self, then: &FileStatus, path: &FsPath) -> Result<(), ClientError> {
+        if !self.history.copy_attributes(then, path).await? {
+            self.tell(RestoreEvent::OwnershipLost(path.clone())).await;
+        }
         Ok(())
     }
 }

@@ -14,6 +14,7 @@ use crate::exit_code::ExitCode;
 use crate::output::size::counted;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
+use crate::transfer::preserve::warn_of_ownership;
 use crate::tree::sources::Outcomes;
 
 /// Make a file or a tree what it was at an earlier time.
@@ -112,6 +113,7 @@ async fn report(
     let mut outcomes = Outcomes::default();
     let mut restored = 0;
     let mut removed = 0;
+    let mut without_ownership = 0;
     while let Some(event) =
         events.try_next().await.map_err(CommandError::cluster("restore", top))?
     {
@@ -120,6 +122,10 @@ async fn report(
             RestoreEvent::Removed(path) => ("remove", path, &mut removed),
             RestoreEvent::Skipped(path, error) => {
                 outcomes.fail(session, &CommandError::cluster("restore", path)(*error));
+                continue;
+            }
+            RestoreEvent::OwnershipLost(_) => {
+                without_ownership += 1;
                 continue;
             }
             RestoreEvent::Incomplete { is_lasting } => {
@@ -144,6 +150,7 @@ async fn report(
             session.output.record(&RevertedRecord { action, path: path.to_string() })?;
         }
     }
+    warn_of_ownership(&session.messages, without_ownership);
     if restored + removed == 0 && outcomes.exit_code() == ExitCode::Done {
         session.messages.warn(&format!(
             "found nothing to revert; `doldam history ls -R {top}` lists the changes"

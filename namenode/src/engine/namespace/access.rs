@@ -10,7 +10,7 @@
 
 mod entry;
 mod expiry;
-mod moment;
+pub(super) mod moment;
 mod needs;
 pub mod rules;
 mod tree;

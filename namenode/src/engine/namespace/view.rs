@@ -286,7 +286,7 @@ pub fn locate(
         return Err(FsError::IsADirectory { path: text() }.into());
     };
     link::refuse(path.as_str(), &record)?;
-    let mut status = status_of(text(), inode, &record)?;
+    let mut status = status_in(tables, text(), inode, &record)?;
     status.being_written &= matches!(place, Place::Now(_));
     if offset >= file.length {
         return Ok(Located { status, blocks: Vec::new(), cuts: file.cuts });
@@ -341,7 +341,7 @@ fn full_status(
     inode: InodeId,
 ) -> Result<FileStatus, StoreError> {
     let record = inodes::require(tables, inode)?;
-    let status = status_of(path, inode, &record)?;
+    let status = status_in(tables, path, inode, &record)?;
     if !status.is_dir() {
         return Ok(viewer.of_file(tables, inode, &record)?.redact(status, &record));
     }
@@ -362,7 +362,7 @@ fn full_statuses(
     let mut totals = all_totals.iter();
     let mut statuses = Vec::with_capacity(names.len());
     for ((name, id), record) in names.into_iter().zip(&records) {
-        let status = status_of(name, id, record)?;
+        let status = status_in(tables, name, id, record)?;
         let totals = if record.file.is_none() { totals.next() } else { None };
         statuses.push(match totals {
             Some(totals) => with_totals(viewer, status, record, totals),
@@ -422,6 +422,18 @@ pub fn inherited_policy(tables: &dyn Tables, path: &FsPath) -> Result<DirectoryP
         inode = child;
     }
     Ok(found)
+}
+
+/// Like [`status_of`], for `tables` that may show a past moment.
+fn status_in(
+    tables: &dyn Tables,
+    path: String,
+    inode: InodeId,
+    record: &InodeRecord,
+) -> Result<FileStatus, StoreError> {
+    let mut status = status_of(path, inode, record)?;
+    status.permissions = super::access::moment::shown_permissions(tables, inode, record)?;
+    Ok(status)
 }
 
 /// Returns the status of a visible file, or that of a directory without its content summary and policy.

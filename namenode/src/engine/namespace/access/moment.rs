@@ -3,11 +3,11 @@
 
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::Access;
-use doldam_proto::wire::{Caller, PastCause};
+use doldam_proto::permissions::{Access, Permissions};
+use doldam_proto::wire::{Caller, InodeRecord, PastCause};
 use doldam_runtime::planted::{Safeguard, is_off};
 
-use super::entry::{Entry, ResolvedPath, allows, path_prefix};
+use super::entry::{Entry, ResolvedPath, allows, path_prefix, permissions_of};
 use crate::engine::namespace::attributes::usage::CycleGuard;
 use crate::engine::namespace::resolve::parse;
 use crate::engine::namespace::{NamespaceError, past};
@@ -57,6 +57,29 @@ pub(super) fn strictest(
     }
     let [then, now] = states(tables, caller, then, path)?;
     Ok(stricter(caller, then, Some(now)))
+}
+
+/// Returns the mode to report for the inode `then` of `tables`. At a past moment, it lacks what the group and others
+/// have lost since. Restores and copies take that mode, and must not reopen an entry that was closed.
+pub(in crate::engine::namespace) fn shown_permissions(
+    tables: &dyn Tables,
+    id: InodeId,
+    then: &InodeRecord,
+) -> Result<Permissions, StoreError> {
+    let permissions = permissions_of(then);
+    if !tables.is_moment() {
+        return Ok(permissions);
+    }
+    let now = inodes::require(present(tables), id)?;
+    let now_bits = permissions_of(&now).bits();
+    let others = now_bits & 0o007;
+    // Otherwise the group bits of that time cover users who now count as others.
+    let has_its_groups = then.group == now.group
+        && then.acl.is_empty() == now.acl.is_empty()
+        && then.acl.iter().all(|entry| now.acl.contains(entry));
+    let group = if has_its_groups { now_bits & 0o070 } else { others << 3 };
+    let narrowed = Permissions::new(permissions.bits() & (!0o077 | group | others));
+    Ok(narrowed.expect("fewer bits are a mode").with_acl(permissions.has_acl()))
 }
 
 fn present(view: &dyn Tables) -> &dyn Tables {

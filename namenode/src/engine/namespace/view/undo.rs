@@ -12,7 +12,7 @@ use doldam_proto::wire::{
 };
 
 use super::history::{PastPaths, may_list};
-use super::{Viewer, parse_path, status_of};
+use super::{Viewer, parse_path, status_in};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::past::moment_view::MomentView;
@@ -75,12 +75,14 @@ impl Planner<'_> {
         let now = entry(self.tables, self.directory, &name)?;
         let run = self.run_of(&name, now.as_ref().map(|(_, record)| record))?;
         let viewer = Viewer::of(self.caller);
-        let status = |path: String, (id, record): &(InodeId, InodeRecord)| {
-            Ok::<_, StoreError>(viewer.redact(status_of(path, *id, record)?, record).into())
+        let status = |tables: &dyn Tables, path: String, entry: &(InodeId, InodeRecord)| {
+            let (id, record) = entry;
+            Ok::<_, StoreError>(viewer.redact(status_in(tables, path, *id, record)?, record).into())
         };
         let mut step = UndoStep::default();
         if let Some(first) = run.first {
-            let then = entry(&MomentView::new(self.tables, first - 1), self.directory, &name)?;
+            let moment = MomentView::new(self.tables, first - 1);
+            let then = entry(&moment, self.directory, &name)?;
             if !is_same(then.as_ref(), now.as_ref()) {
                 (step.is_changed, step.changed_by, step.stamp) = (true, run.followed_by, first - 1);
             }
@@ -96,11 +98,11 @@ impl Planner<'_> {
                 let version = format!("{above}/{SNAPSHOT_DIR}/{}/{name}", moment_name(first - 1));
                 step.may_move =
                     named_by(&inodes::require(self.tables, then.0)?) == self.request.user;
-                step.then = Some(status(version, &then)?);
+                step.then = Some(status(&moment, version, &then)?);
             }
         }
         if step.is_changed || now.as_ref().is_some_and(|(_, record)| record.file.is_none()) {
-            let now = now.as_ref().map(|now| status(name.clone(), now)).transpose()?;
+            let now = now.as_ref().map(|now| status(self.tables, name.clone(), now)).transpose()?;
             self.page.steps.push(UndoStep { name, now, ..step });
         }
         Ok(())
