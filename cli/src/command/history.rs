@@ -54,7 +54,8 @@ Examples:
     On(PathArgs),
     /// Keep recent history even if writes must then fail. Requires a superuser.
     ///
-    /// It covers what had existed for an hour when it was changed.
+    /// It covers what had existed for an hour when it was changed. A duration above `history_keep` also delays the
+    /// expiry of all entries, until you lower it.
     #[command(after_help = "\
 Examples:
   doldam history guarantee 24h

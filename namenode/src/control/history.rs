@@ -159,7 +159,7 @@ impl HistoryKeeper {
         self.running = true;
         Some(Change::AgeHistory(AgeHistoryCommand {
             is_off: !self.is_on,
-            keep_ms: self.keep.as_millis() as u64,
+            keep_ms: state.guarantee_ms.max(self.keep.as_millis() as u64),
             short_lived_max,
             space_max,
             rows_max,

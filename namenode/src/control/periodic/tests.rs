@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use doldam_proto::id::{NodeId, NodeUuid};
 use doldam_proto::wire::{
-    Caller, CollectGarbageCommand, CreateCommand, DeleteCommand, DiscardUnknownCommand,
-    HoldChanges, MkdirCommand, RequestId, SkipBlocksCommand,
+    AgeHistoryCommand, Caller, CollectGarbageCommand, CreateCommand, DeleteCommand,
+    DiscardUnknownCommand, HistoryCommand, HoldChanges, MkdirCommand, RequestId, SkipBlocksCommand,
+    history_command,
 };
 use doldam_runtime::Seams;
 use doldam_runtime::clock::ManualClock;
 use doldam_runtime::config::HumanDuration;
+use doldam_runtime::disk::Space;
 use doldam_runtime::tasks::BackgroundTasks;
 use prometheus_client::registry::Registry;
 use tempfile::TempDir;
@@ -133,6 +135,29 @@ impl World {
         ended.retain(|change| matches!(change, Change::ExpireLease(_)));
         ended
     }
+}
+
+#[tokio::test]
+async fn a_guarantee_outlasts_a_shorter_retention_of_history() {
+    let world = World::start().await;
+    let config = NamenodeConfig { history_keep: HumanDuration(RETENTION), ..Default::default() };
+    let begin = Change::AgeHistory(AgeHistoryCommand::default());
+    world.driver.propose(None, begin).await.unwrap();
+    for (guarantee, kept) in [(RETENTION / 2, RETENTION), (RETENTION * 2, RETENTION * 2)] {
+        let change = Some(history_command::Change::GuaranteeMs(guarantee.as_millis() as u64));
+        let command = HistoryCommand { path: "/".to_owned(), change };
+        world.driver.propose(None, Change::History(command)).await.unwrap();
+        let disk = Space { total: 0, available: 0 };
+        let round = HistoryKeeper::new(&config).tick(
+            Uptime::ZERO,
+            &world.driver,
+            &world.cluster_state,
+            disk,
+        );
+        let Some(Change::AgeHistory(round)) = round else { panic!("{round:?}") };
+        assert_eq!(Duration::from_millis(round.keep_ms), kept);
+    }
+    world.stop().await;
 }
 
 #[tokio::test]
