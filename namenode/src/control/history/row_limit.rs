@@ -9,6 +9,8 @@ use doldam_runtime::disk::Space;
 /// With this much free space, or a quarter, the disk does not limit history. By default, a checkpoint and the next
 /// segments of the log need up to 704 MiB.
 const BYTES_ENOUGH: u64 = 1 << 30;
+/// History may always have one row for this much free space, so that it also begins on a disk that is short already.
+const FREE_BYTES_PER_ROW: u64 = 128 << 10;
 
 #[derive(Debug, Clone, Copy)]
 struct Step {
@@ -28,6 +30,7 @@ impl RowLimit {
             self.0 = None;
         } else if self.0.is_none_or(|step| disk.available < step.next_below) {
             let rows_max = self.0.map_or(rows, |step| less_a_tenth(step.rows_max.min(rows)));
+            let rows_max = rows_max.max(disk.available / FREE_BYTES_PER_ROW);
             self.0 = Some(Step { rows_max, next_below: less_a_tenth(disk.available) });
         }
         self.0.map(|step| step.rows_max)
@@ -44,10 +47,10 @@ mod tests {
 
     #[test]
     fn history_leaves_room_for_a_checkpoint_on_disks_of_any_size() {
-        let limit = |disk| RowLimit::default().update(disk, 1000);
+        let limit = |disk| RowLimit::default().update(disk, 10_000);
         assert_eq!([disk(1 << 20, 1024), disk(4096, 1024), disk(512, 128)].map(limit), [None; 3]);
         let short = [disk(1 << 20, 1023), disk(4096, 1023), disk(512, 127)];
-        assert_eq!(short.map(limit), [Some(1000); 3]);
+        assert_eq!(short.map(limit), [Some(10_000); 3]);
         assert_eq!(limit(disk(0, 0)), None, "the disk has not been checked yet");
     }
 
@@ -55,7 +58,12 @@ mod tests {
     fn the_limit_falls_only_while_the_disk_keeps_filling() {
         let mut limit = RowLimit::default();
         let limits =
-            [1000, 950, 890, 0, 0, 2000].map(|free| limit.update(disk(10_000, free), 1000));
-        assert_eq!(limits, [Some(1000), Some(1000), Some(900), Some(810), Some(810), None]);
+            [1000, 950, 890, 0, 0, 2000].map(|free| limit.update(disk(10_000, free), 10_000));
+        assert_eq!(limits, [Some(10_000), Some(10_000), Some(9000), Some(8100), Some(8100), None]);
+    }
+
+    #[test]
+    fn a_new_cluster_on_a_short_disk_has_some_history() {
+        assert_eq!(RowLimit::default().update(disk(10_000, 500), 0), Some(4000));
     }
 }
