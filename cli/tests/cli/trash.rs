@@ -62,6 +62,18 @@ fn a_directory_is_restored_before_files_deleted_from_it() {
 }
 
 #[test]
+fn restoring_a_directory_reports_what_was_deleted_from_it_before() {
+    let cluster = Cluster::start();
+    for name in ["/d/a", "/d/b", "/d-e"] {
+        cluster.store(name, "content");
+    }
+    cluster.run(&["rm", "/d/a", "/d-e"]).ok();
+    cluster.run(&["rm", "-r", "/d"]).ok();
+    cluster.run(&["trash", "restore", "/d"]).ok().says(&["still has 1 entry", "trash ls"]);
+    assert_eq!(cluster.run(&["ls", "-R", "/"]).ok().text(), "/d/\n/d/b\n");
+}
+
+#[test]
 fn the_trash_is_left_out_unless_it_is_named() {
     let cluster = Cluster::start();
     cluster.store("/a", "a");

@@ -3,16 +3,18 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::future::ready;
 use std::iter;
 use std::pin::pin;
 
-use doldam_client::{Client, FsPath, RecreatedParents, Restorer};
+use doldam_client::{Client, ClientError, FsPath, RecreatedParents, Restorer};
 use doldam_proto::trash::{hadoop_trash_user, is_in_trash, original_path};
-use futures::stream::{self, StreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
+use crate::output::size::counted;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::transfer::preserve::finish_restore;
@@ -68,6 +70,7 @@ impl fmt::Display for RestoredRecord {
 pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
+    let mut all_back = BTreeSet::new();
     for typed in &args.paths {
         let found = match find(&client, typed).await {
             Ok(found) => found,
@@ -103,8 +106,26 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
         if let Err(error) = finish_restore(&client, &session.messages, parents.take(), 0).await {
             outcomes.fail(session, &error);
         }
+        all_back.append(&mut back.take());
+    }
+    match count_below(&client, &all_back).await {
+        Ok(0) => {}
+        Ok(count) => session.messages.warn(&format!(
+            "your trash still has {} deleted separately from the restored directories; see `doldam trash ls`",
+            counted(count, "entry", "entries")
+        )),
+        Err(error) => outcomes.fail(session, &CommandError::cluster("search", "the trash")(error)),
     }
     Ok(outcomes.exit_code())
+}
+
+/// Counts the entries of the trash whose original paths are below one of `paths`.
+async fn count_below(client: &Client, paths: &BTreeSet<FsPath>) -> Result<u64, ClientError> {
+    let count = client.list_trash().try_fold(0, |count, entry| {
+        let is_below = above(&entry.original).any(|above| paths.contains(&above));
+        ready(Ok(count + u64::from(is_below)))
+    });
+    if paths.is_empty() { Ok(0) } else { count.await }
 }
 
 /// Returns the ancestors of `path`.
