@@ -108,7 +108,7 @@ impl Ages {
         if self.expire_versions_after.is_some() && settings.versioning.is_none() {
             return Err(CommandError::request(
                 format!("{path} is not a bucket with versioning, so it has no versions to expire"),
-                "name the bucket itself, and select a part of it with --prefix",
+                "enable its versioning, or name the bucket itself and select a part of it with --prefix",
             ));
         }
         Ok(())
