@@ -177,8 +177,8 @@ pub(super) async fn check_clocks_and_restores(
         return Ok(());
     }
     Box::pin(deputies::check(world, client)).await?;
-    Box::pin(history::check(world, client)).await?;
     Box::pin(clocks::check(world, client)).await?;
+    Box::pin(history::check(world, client)).await?;
     Box::pin(versions::check(world, client)).await?;
     Box::pin(restores::check(world, client)).await?;
     crate::invariant::check(world)

@@ -330,6 +330,11 @@ impl World {
         servers[index].jumped_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
+    /// Returns how many milliseconds a machine's wall clock is ahead.
+    pub fn clock_error_ms(&self, index: usize) -> i64 {
+        self.servers.borrow()[index].jumped_ms.load(Ordering::Relaxed)
+    }
+
     /// Lets all stopped servers restart immediately. Servers whose disk has failed are restarted too, as an operator
     /// would do after fixing the disk, because a failed data directory stays unused until a restart.
     pub fn allow_all(&self) {

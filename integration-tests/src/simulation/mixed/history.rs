@@ -1,6 +1,8 @@
-//! Changes a tree at random, and compares the views of its past and a restore with copies of it.
+//! Changes a tree at random while leaders die and wall clocks jump, and compares the views of its past and a restore
+//! with copies of it.
 //!
-//! The oracle is a map from paths to bytes, which is cloned after each change.
+//! The oracle is a map from paths to bytes, which is cloned after each change. In a run that shrinks history to a few
+//! rows, a time may be refused, but its view must not differ.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use doldam_client::{Client, ClientError, ErrorKind, FsError, Permissions};
 use doldam_runtime::limit::Limit;
 use doldam_runtime::random::{Random, SeededRandom};
 use futures::TryStreamExt;
+use futures::future::join;
 use tokio::time::sleep;
 
 use super::deputies::connect;
@@ -29,6 +32,7 @@ const FILES: [&str; 5] = ["a", "b", "d/a", "d/b", "d/e/a"];
 const CHANGES: u8 = 8;
 /// It keeps a marker's millisecond apart from the changes around it.
 const GAP: Duration = Duration::from_millis(20);
+const HOUR_MS: i64 = 3_600_000;
 /// Shows whether this run shrinks the namenode's limit of the same name.
 const SHORT_LIVED_ROWS: Limit = Limit::new("namenode.short_lived_rows", usize::MAX);
 
@@ -41,35 +45,57 @@ struct Moment {
     time_ms: u64,
 }
 
+impl Moment {
+    fn is_time(&self) -> bool {
+        self.view.split_once('@').is_some_and(|(_, name)| !name.starts_with('c'))
+    }
+}
+
 /// Runs the scenario in a healthy, open cluster. `admin` is a superuser's client.
 pub(in crate::simulation) async fn check(world: &World, admin: &Client) -> Result<(), Violation> {
-    // With fewer rows, history rightly evicts these changes. The namenode's model test covers that.
-    if SHORT_LIVED_ROWS.get() < usize::MAX {
-        return Ok(());
-    }
     let keep = restart_with_keep(world, Duration::from_hours(1));
     let chance = world.chance("history");
+    let evicts = SHORT_LIVED_ROWS.get() < usize::MAX;
+    // A time names one moment only if the clocks agree, and do not show it twice.
+    let errors_ms: Vec<_> = namenodes(world).map(|server| world.clock_error_ms(server)).collect();
+    for (server, error_ms) in namenodes(world).zip(&errors_ms) {
+        world.jump(server, 240 * HOUR_MS - error_ms);
+    }
     let (mut tree, mut past) = (Tree::new(), Vec::new());
     retry(async || admin.mkdir(TOP, true).await).await?;
     for step in 0..CHANGES {
         let next = change(&chance, &tree, step);
-        retry(async || next.apply(admin).await).await?;
+        join(retry(async || next.apply(admin).await), disturb(world, &chance)).await.0?;
         next.apply_to_model(&mut tree);
         past.push((retry(async || mark(admin).await).await?, tree.clone()));
     }
-    let (moment, then) = &past[chance.below(past.len() as u64) as usize];
-    let skipped = retry(async || restore(admin, moment).await).await?;
-    if let Some(why) = skipped {
-        return Err(Violation::new(AS_IT_WAS, why));
+    if !evicts {
+        let (moment, then) = &past[chance.below(past.len() as u64) as usize];
+        let restored = retry(async || restore(admin, moment).await);
+        if let Some(why) = join(restored, disturb(world, &chance)).await.0? {
+            return Err(Violation::new(AS_IT_WAS, why));
+        }
+        compare(admin, "", then).await?;
+        check_readers(world, admin).await?;
     }
-    compare(admin, "", then).await?;
-    if chance.below(2) == 0 {
-        world.kill(world.settings.server_of(world.group.last_leader()), false, Duration::ZERO);
+    disturb(world, &chance).await;
+    let reset_clocks = || {
+        for (server, error_ms) in namenodes(world).zip(&errors_ms) {
+            world.jump(server, error_ms - world.clock_error_ms(server));
+        }
+    };
+    // After a jump back, the reported time of the evictions could not be compared with the moments.
+    if !evicts {
+        reset_clocks();
     }
-    for (moment, then) in &past {
-        compare(admin, &moment.view, then).await?;
+    // A view that has a number instead of a time shows whatever remains.
+    for (moment, then) in past.iter().filter(|(moment, _)| !evicts || moment.is_time()) {
+        match compare(admin, &moment.view, then).await {
+            Err(_) if evicts && is_reported_as_evicted(admin, moment).await? => {}
+            compared => compared?,
+        }
     }
-    check_readers(world, admin).await?;
+    reset_clocks();
     retry(async || {
         admin.mkdir(TOP, true).await?;
         admin.delete(TOP, true).await
@@ -77,6 +103,26 @@ pub(in crate::simulation) async fn check(world: &World, admin: &Client) -> Resul
     .await?;
     restart_with_keep(world, keep);
     Ok(())
+}
+
+fn namenodes(world: &World) -> impl Iterator<Item = usize> {
+    (0..world.settings.namenode_machines()).map(|number| world.settings.server_of(number))
+}
+
+/// Sometimes kills the leader or cuts its power, or advances the wall clocks, within the time of a change.
+async fn disturb(world: &World, chance: &SeededRandom) {
+    let choice = chance.below(8);
+    sleep(Duration::from_millis(chance.below(30))).await;
+    if choice < 2 {
+        world.kill(
+            world.settings.server_of(world.group.last_leader()),
+            choice == 0,
+            Duration::ZERO,
+        );
+    } else if choice == 2 {
+        // More than history's retention, which must not make anything expire.
+        namenodes(world).for_each(|server| world.jump(server, 2 * HOUR_MS));
+    }
 }
 
 /// Returns the earlier value.
@@ -191,7 +237,8 @@ pub(super) async fn read(
 async fn compare(client: &Client, view: &str, expected: &Tree) -> Result<(), Violation> {
     for name in FILES {
         let path = format!("{view}{TOP}/{name}");
-        let found = read(client, &path, |why| matches!(why, FsError::NotFound { .. })).await?;
+        let is_absent = |why: &FsError| matches!(why, FsError::NotFound { .. }) || is_bad_time(why);
+        let found = read(client, &path, is_absent).await?;
         if found.as_ref() != expected.get(name) {
             let [found, expected] = [found.as_ref(), expected.get(name)]
                 .map(|bytes| bytes.map(|bytes| (bytes.first().copied(), bytes.len())));
@@ -202,6 +249,22 @@ async fn compare(client: &Client, view: &str, expected: &Tree) -> Result<(), Vio
         }
     }
     Ok(())
+}
+
+fn is_bad_time(why: &FsError) -> bool {
+    matches!(why, FsError::InvalidArgument { field, .. } if field == "time")
+}
+
+/// Whether the view of `moment` is refused, and history says that it is complete only after that time.
+async fn is_reported_as_evicted(client: &Client, moment: &Moment) -> Result<bool, Violation> {
+    retry(async || match client.try_stat(format!("{}{TOP}", moment.view)).await {
+        Err(error) if error.refusal().is_some_and(is_bad_time) => {
+            let status = client.history().status().await?;
+            Ok(status.is_some_and(|status| moment.time_ms <= status.complete_from_ms))
+        }
+        found => found.map(|_| false),
+    })
+    .await
 }
 
 /// Deletes a file in each of three directories, of which one is opened to others afterwards, and one is closed.
