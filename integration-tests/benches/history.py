@@ -24,6 +24,7 @@ OFF = "[namenode]\nhistory = false\n"
 DIRECTORIES, FILES_EACH = 10, 1000
 BATCH = DIRECTORIES * FILES_EACH
 META_OPS = 20_000
+EXPIRY_SECONDS_MAX = 120
 
 
 @contextmanager
@@ -51,7 +52,10 @@ def rates_of(cluster: Cluster, source: str) -> dict[str, float]:
 
 def wait_for_expiry(cluster: Cluster) -> None:
     """Keeps one cluster's background work out of the other's round."""
+    deadline = time.monotonic() + EXPIRY_SECONDS_MAX
     while json.loads(cluster.run("admin", "--json", "history", "status"))["changes"]:
+        if time.monotonic() > deadline:
+            raise SystemExit(f"history has not expired after {EXPIRY_SECONDS_MAX} s")
         time.sleep(0.2)
 
 
