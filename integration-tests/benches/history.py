@@ -59,8 +59,8 @@ def wait_for_expiry(cluster: Cluster) -> None:
         time.sleep(0.2)
 
 
-def measure_rates(binary: str, rounds: int) -> None:
-    with local_tree(4096) as source, running(binary, EXPIRING) as kept, running(binary, OFF) as plain:
+def measure_rates(binary: str, without: tuple[str, str], rounds: int) -> None:
+    with local_tree(4096) as source, running(binary, EXPIRING) as kept, running(*without) as plain:
         results: dict[Cluster, list[dict[str, float]]] = {kept: [], plain: []}
         for cluster in results:
             cluster.run("ann", "put", source, "/ann/")
@@ -79,19 +79,19 @@ def measure_rates(binary: str, rounds: int) -> None:
         )
 
 
-def measure_tree(binary: str, files: int, settings: str) -> None:
+def measure_tree(binary: str, settings: str, files: int, *, has_history: bool) -> None:
     with local_tree(256) as source, running(binary, settings) as cluster:
         for batch in range(files // BATCH):
             cluster.run("ann", "put", "--parents", source, f"/ann/tree/{batch}")
-        digest = cluster.run("ann", "checksum", "--tree", "/ann/tree")
+        digest = cluster.run("ann", "checksum", "--tree", "/ann/tree") if has_history else None
         moves = [("/ann/tree", "/ann/moved"), ("/ann/moved", "/ann/tree")] * 10
         renamed = statistics.median(seconds_of(cluster, "mv", *move) for move in moves)
         time.sleep(1)
         before = datetime.now(UTC).isoformat(timespec="milliseconds")
         deleted = seconds_of(cluster, "rm", "-r", "--skip-trash", "/ann/tree")
-        name = "without history" if settings == OFF else "with history"
+        name = "with history" if has_history else "without history"
         print(f"{files} files, {name}: rename {renamed:.3f} s, delete {deleted:.3f} s")
-        if settings != OFF:
+        if has_history:
             print(f"restore: {seconds_of(cluster, 'history', 'restore', '/ann/tree', '--at', before):.0f} s")
             if cluster.run("ann", "checksum", "--tree", "/ann/tree") != digest:
                 raise SystemExit("the restored tree differs")
@@ -111,16 +111,18 @@ def measure_flood(binary: str, files: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--doldam", default="target/release/doldam", help="measure this binary")
+    parser.add_argument("--baseline", help="compare with this release without history, instead of turning it off")
     parser.add_argument("--only", choices=["rates", "tree", "flood"], help="run only this benchmark")
     parser.add_argument("--rounds", type=int, default=7, help="alternate this often between the clusters")
     parser.add_argument("--tree", type=int, default=1_000_000, help="put this many files in the tree")
     parser.add_argument("--flood", type=int, default=5_000_000, help="write and delete this many files")
     options = parser.parse_args()
+    without = (options.baseline, "") if options.baseline else (options.doldam, OFF)
     if options.only in (None, "rates"):
-        measure_rates(options.doldam, options.rounds)
+        measure_rates(options.doldam, without, options.rounds)
     if options.only in (None, "tree"):
-        for settings in (OFF, ""):
-            measure_tree(options.doldam, options.tree, settings)
+        measure_tree(*without, options.tree, has_history=False)
+        measure_tree(options.doldam, "", options.tree, has_history=True)
     if options.only in (None, "flood"):
         measure_flood(options.doldam, options.flood)
 
