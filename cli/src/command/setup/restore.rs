@@ -388,6 +388,8 @@ async fn replace_metadata(
     choice: Choice,
 ) -> Result<Progress, CommandError> {
     namenode::set_aside(session)?;
+    // The backup may lack the gateway's key. It would pass for ready until its next renewal, and get no join token.
+    machine::stop(Server::S3)?;
     // The directory is root's until it is complete.
     machine::create_directory(session, NAMENODE_DIR, ROOT, 0o700)?;
     let key_file = Path::new(NAMENODE_DIR).join(secret_file::DIRECTORY).join("cluster.key");

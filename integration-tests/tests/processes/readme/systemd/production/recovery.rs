@@ -240,7 +240,10 @@ fn all_system_disks_are_restored_from_the_newest_backup_of_any_machine() {
         let refused = site.shells.run(FIRST, &format!("! {} 2>&1", commands[2]));
         let newest = refused.split_whitespace().find(|word| word.ends_with(".backup")).unwrap();
         site.shells.run(SECOND, &format!("scp {newest} {FIRST}:"));
+        site.shells.run(FIRST, "cp /var/log/doldam-s3.pid former-gateway.pid");
         site.shells.run(FIRST, &format!("{STOP_NAMENODE}\n{} --backup *.backup", commands[1]));
+        // That backup does not know the gateway's key, so it must have enrolled again.
+        site.shells.run(FIRST, "! cmp -s /var/log/doldam-s3.pid former-gateway.pid");
         site.follow(&commands[2..]);
         site.assert_healthy();
     });
