@@ -58,8 +58,9 @@ impl Control {
             Step::ListBuckets(buckets) => order::Kind::ListBuckets(ListBuckets { buckets }),
         };
         let order = self.planner.order(kind, ANSWER_MAX);
-        // If the command cannot be sent, it times out without a response and is repeated.
-        self.cluster_state.links.send(node, vec![order]);
+        if !self.cluster_state.links.send(node, vec![order]).is_empty() {
+            self.inventory.unsent(self.cluster_state.now(), node);
+        }
     }
 
     fn confirm(&self, node: NodeId, session: Session, events: &mut Vec<Event>) {

@@ -112,6 +112,8 @@ struct Progress {
     pause: Duration,
     /// How long the last comparison took.
     took: Duration,
+    /// Until when heartbeats cause no request, because the last one could not be sent.
+    quiet_until: Uptime,
 }
 
 #[derive(Debug)]
@@ -147,6 +149,7 @@ impl Progress {
             asked_about: None,
             pause: RECONCILE_PAUSE,
             took: Duration::ZERO,
+            quiet_until: Uptime::ZERO,
         }
     }
 }
@@ -160,6 +163,20 @@ impl BlockReports {
     /// Resets the comparison with a node that has registered.
     pub fn registered(&mut self, node: NodeId) {
         self.nodes.insert(node, Progress::new());
+    }
+
+    /// Handles a request that could not be sent. It is made again after [`RECONCILE_PAUSE`], because deletions and
+    /// removals would otherwise stand still for [`ANSWER_MAX`].
+    pub fn unsent(&mut self, now: Uptime, node: NodeId) {
+        let Some(progress) = self.nodes.get_mut(&node) else { return };
+        progress.quiet_until = now + RECONCILE_PAUSE;
+        if let Phase::AwaitLists(lists) = &mut progress.phase {
+            for bucket in std::mem::take(&mut lists.asked).into_keys().rev() {
+                lists.waiting.push_front(bucket);
+            }
+        } else {
+            (progress.phase, progress.asked_at, progress.asked_about) = (Phase::Idle, None, None);
+        }
     }
 
     /// Has the orphaned replicas listed again, because some of them may now belong to blocks.
@@ -198,6 +215,7 @@ impl BlockReports {
         progress.root = Some((root, since));
         let stood_still = now >= since + STILL_AFTER;
         let is_deferred = match &progress.phase {
+            _ if now < progress.quiet_until => return Ok(None),
             Phase::AwaitLists(lists) if lists.asked.is_empty() => true,
             Phase::AwaitBuckets { until } | Phase::AwaitLists(Lists { until, .. })
                 if now < *until =>

@@ -61,7 +61,8 @@ impl NodeAdmin {
         let order =
             wire::Order { order_id, deadline_ms: RESPONSE_TIMEOUT.as_millis() as u32, kind };
         if !self.cluster_state.links.send(address.id, vec![order]).is_empty() {
-            return Err(FsError::Unavailable { why: format!("{address} is not connected") });
+            let why = format!("{address} is busy or not connected");
+            return Err(FsError::Unavailable { why });
         }
         match timeout(RESPONSE_TIMEOUT, result).await {
             Ok(Ok(DiskResult { disk: None, error, .. })) => {

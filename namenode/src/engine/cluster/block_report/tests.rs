@@ -152,6 +152,21 @@ fn a_block_report_is_requested_again_only_after_the_response_timeout() {
 }
 
 #[test]
+fn a_request_that_could_not_be_sent_is_made_again_after_a_short_pause() {
+    let mut inventory = BlockReports::default();
+    for now in [ZERO, RECONCILE_PAUSE] {
+        assert_eq!(awaited_beat(&mut inventory, now, &[1], &[1]), Some(Step::ReportBuckets));
+        inventory.unsent(now, NODE);
+        assert_eq!(awaited_beat(&mut inventory, now, &[1], &[1]), None);
+    }
+    let (mut inventory, asked) = asked_for_lists(&[1, 2], &[3]);
+    inventory.unsent(ZERO, NODE);
+    assert_eq!(beat(&mut inventory, ZERO, &[1, 2], &[3]), None);
+    let again = beat(&mut inventory, RECONCILE_PAUSE, &[1, 2], &[3]);
+    assert_eq!(again, Some(Step::ListBuckets(asked)));
+}
+
+#[test]
 fn a_persistent_mismatch_is_rechecked_after_a_pause_and_not_at_every_heartbeat() {
     let (theirs, ours) = (&[1], &[]);
     let (mut inventory, _) = asked_for_lists(theirs, ours);
