@@ -146,6 +146,8 @@ pub(super) async fn run(session: &mut Session, args: RestoreArgs) -> Result<(), 
     let credentials = admin::log_in(session, &plan.namenodes, true).await?;
     admin::save(session, &credentials)?;
     check_unconfirmed(session).await?;
+    // The backup may lack the gateway's key. It would pass for ready until its next renewal, and get no join token.
+    machine::stop(Server::S3)?;
     super::start_other_servers(session, account).await?;
     super::report(session, &plan.host, plan.servers(), None)?;
     Box::pin(super::invite_namenodes(session, &plan.namenodes)).await?;
@@ -388,8 +390,6 @@ async fn replace_metadata(
     choice: Choice,
 ) -> Result<Progress, CommandError> {
     namenode::set_aside(session)?;
-    // The backup may lack the gateway's key. It would pass for ready until its next renewal, and get no join token.
-    machine::stop(Server::S3)?;
     // The directory is root's until it is complete.
     machine::create_directory(session, NAMENODE_DIR, ROOT, 0o700)?;
     let key_file = Path::new(NAMENODE_DIR).join(secret_file::DIRECTORY).join("cluster.key");
