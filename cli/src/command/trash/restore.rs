@@ -111,10 +111,11 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
     match count_below(&client, &all_back).await {
         Ok(0) => {}
         Ok(count) => session.messages.warn(&format!(
-            "your trash still has {} deleted separately from the restored directories; see `doldam trash ls`",
+            "your trash still has {} deleted separately from the restored directories; repeat this command to \
+             restore them, or see `doldam trash ls`",
             counted(count, "entry", "entries")
         )),
-        Err(error) => outcomes.fail(session, &CommandError::cluster("search", "the trash")(error)),
+        Err(error) => session.messages.warn(&format!("cannot check what remains in the trash: {error}")),
     }
     Ok(outcomes.exit_code())
 }
