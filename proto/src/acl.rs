@@ -6,6 +6,7 @@
 
 mod change;
 mod entry;
+mod narrow;
 #[cfg(test)]
 mod tests;
 

@@ -128,25 +128,31 @@ fn a_restore_warns_if_a_copy_gets_another_owner() {
 #[test]
 fn a_restore_by_copy_opens_nothing_that_is_closed_now_or_was_then() {
     let cluster = Cluster::start();
-    for name in ["closed", "opened", "revoked", "moved/f"] {
+    let names = ["closed", "opened", "revoked", "denied", "given", "moved/f", "left/f"];
+    for name in names {
         cluster.store(&format!("/d/{name}"), "old");
     }
     let run_all = |lines: &[&str]| lines.iter().for_each(|line| drop(cluster.line(line).ok()));
     run_all(&["chmod 644 /d/closed", "chmod 600 /d/opened /d/revoked", "chmod 755 /d/moved"]);
-    run_all(&["setfacl -m user:eve:r-- /d/revoked"]);
+    run_all(&["setfacl -m user:eve:r--,user:bob:r-- /d/revoked", "chown eve /d/given"]);
+    run_all(&["chmod 600 /d/given", "chmod 644 /d/denied", "chmod 755 /d/left"]);
     let time = now(&cluster);
     run_all(&["truncate 1 /d/closed", "truncate 1 /d/opened", "truncate 1 /d/revoked"]);
     run_all(&["chmod 600 /d/closed", "chmod 644 /d/opened", "setfacl -x user:eve /d/revoked"]);
-    run_all(&["mv /d/moved /moved", "chmod 700 /moved"]);
+    run_all(&["truncate 1 /d/denied", "truncate 1 /d/given", "chown ann /d/given"]);
+    run_all(&["mv /d/moved /moved", "chmod 700 /moved", "mv /d/left /left"]);
+    run_all(&["setfacl -m user:eve:--- /d/denied /left"]);
 
     cluster.line(&format!("history restore /d --at {time}")).ok();
-    for name in ["closed", "opened", "revoked", "moved/f"] {
+    let read_as = |user, path: &str| {
+        crate::support::finish(cluster.command().env("DOLDAM_USER", user).args(["cat", path]), b"")
+    };
+    for name in names {
         let path = format!("/d/{name}");
         assert_eq!(cluster.content(&path), b"old");
-        let mut as_eve = cluster.command();
-        as_eve.env("DOLDAM_USER", "eve").args(["cat", &path]);
-        crate::support::finish(&mut as_eve, b"").expect(5);
+        read_as("eve", &path).expect(5);
     }
+    read_as("bob", "/d/revoked").ok();
 }
 
 #[test]
@@ -187,6 +193,13 @@ fn only_a_purge_frees_the_blocks_and_it_names_what_remains() {
     cluster.run(&["cat", &version]).expect(2);
     assert_eq!(cluster.line("history ls -R /d").ok().text(), "");
     until(|| (blocks() == 1).then_some(()));
+}
+
+#[test]
+fn the_status_shows_that_a_long_guarantee_keeps_everything_longer() {
+    let cluster = Cluster::start();
+    cluster.line("history guarantee 30d").ok();
+    assert!(cluster.line("history status").ok().text().contains("kept for 30d"));
 }
 
 #[test]

@@ -210,9 +210,7 @@ impl Client {
         };
         if preserve.acl {
             let acl = self.acl_of(from, wanted).await?;
-            // At a past moment, the status has fewer permissions than the ACL if they were revoked since.
-            let mode = with_mode_of(&acl, wanted.permissions).bits() & wanted.permissions.bits();
-            attributes.permissions = Permissions::new(mode);
+            attributes.permissions = Some(with_mode_of(&acl, wanted.permissions));
             attributes.acl = Some(acl.extension().cloned().collect());
         } else if preserve.permissions && copy.permissions.has_acl() {
             // The group bits are the mask of the ACL that the copy inherited.

@@ -110,3 +110,26 @@ fn a_mode_without_its_acl_grants_no_user_more() {
         assert_eq!(acl.limit_mode(mode), expected, "{mode:o} with {extension}");
     }
 }
+
+#[test]
+fn a_narrowed_acl_grants_what_both_grant() {
+    let acl = |bits, more| match more {
+        "" => minimal(bits),
+        more => minimal(bits).changed(&AclChange::Modify(list(more))).unwrap(),
+    };
+    for (now, earlier, has_same_group, expected) in [
+        (acl(0o660, ""), acl(0o644, ""), true, acl(0o640, "")),
+        (acl(0o644, "u:eve:-"), acl(0o644, ""), true, acl(0o644, "u:eve:-")),
+        (acl(0o644, ""), acl(0o644, "g:temps:-"), true, acl(0o644, "g:temps:-")),
+        (acl(0o600, ""), acl(0o600, "u:eve:r"), true, acl(0o600, "")),
+        (acl(0o640, "u:bob:rw"), acl(0o640, "u:bob:r"), true, acl(0o640, "u:bob:r")),
+        (acl(0o640, "u:bob:rw"), acl(0o640, ""), true, acl(0o640, "")),
+        (acl(0o600, "u:bob:rw,m::r"), acl(0o600, "u:bob:rw"), true, acl(0o600, "u:bob:r")),
+        (acl(0o640, ""), acl(0o640, ""), false, acl(0o600, "")),
+        (acl(0o644, ""), acl(0o604, ""), false, acl(0o600, "")),
+        (acl(0o755, "d:u:bob:rx"), acl(0o755, "d:u:eve:rx"), true, acl(0o755, "d:u:bob:rx")),
+    ] {
+        let narrowed = now.narrowed_to(&earlier, has_same_group);
+        assert_eq!(shown(&narrowed), shown(&expected), "{} and {}", shown(&now), shown(&earlier));
+    }
+}

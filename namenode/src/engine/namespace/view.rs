@@ -79,6 +79,7 @@ use doldam_proto::wire::{Caller, InodeRecord, TotalsRecord};
 
 use self::place::{Past, Place};
 use super::NamespaceError;
+use super::access::moment::shown;
 use super::access::permissions_of;
 use super::access::visibility::Viewer;
 use super::attributes::census;
@@ -431,9 +432,7 @@ fn status_in(
     inode: InodeId,
     record: &InodeRecord,
 ) -> Result<FileStatus, StoreError> {
-    let mut status = status_of(path, inode, record)?;
-    status.permissions = super::access::moment::shown_permissions(tables, inode, record)?;
-    Ok(status)
+    status_of(path, inode, &*shown(tables, inode, record)?)
 }
 
 /// Returns the status of a visible file, or that of a directory without its content summary and policy.

@@ -54,7 +54,9 @@ impl History {
             return Err(FsError::InvalidArgument { field: "time".to_owned(), why });
         }
         let status = self.driver.read(|tables| view::history::status(tables, at_ms)).await?;
-        Ok(wire::HistoryStatusResponse { keep_ms: self.keep.as_millis() as u64, ..status })
+        let guarantee_ms = status.counters.map_or(0, |counters| counters.guarantee_ms);
+        let keep_ms = guarantee_ms.max(self.keep.as_millis() as u64);
+        Ok(wire::HistoryStatusResponse { keep_ms, ..status })
     }
 
     pub(super) async fn list_history(

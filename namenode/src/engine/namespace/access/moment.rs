@@ -1,14 +1,17 @@
 //! The permissions at a past moment. A reader needs both those of that time and those of today, so opening a directory
 //! reveals nothing of its past, and closing one takes effect.
 
+use std::borrow::Cow;
+
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::{Access, Permissions};
+use doldam_proto::permissions::Access;
 use doldam_proto::wire::{Caller, InodeRecord, PastCause};
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::entry::{Entry, ResolvedPath, allows, path_prefix, permissions_of};
-use crate::engine::namespace::attributes::usage::CycleGuard;
+use crate::engine::namespace::attributes::acl::{acl_of, with_acl};
+use crate::engine::namespace::attributes::usage::{CycleGuard, has_same_access};
 use crate::engine::namespace::resolve::parse;
 use crate::engine::namespace::{NamespaceError, past};
 use crate::engine::records::{self, CONTINUE, children, inodes};
@@ -31,10 +34,10 @@ pub(super) fn follow(
         if !at.is_directory() {
             return Ok(None);
         }
-        let shown = || path_prefix(&plain, depth);
+        let prefix = || path_prefix(&plain, depth);
         let directory = at.id;
-        for state in states(view, caller, at, &shown)? {
-            state.check(caller, Access::Enter, shown)?;
+        for state in states(view, caller, at, &prefix)? {
+            state.check(caller, Access::Enter, prefix)?;
         }
         let Some(child) = children::get(view, directory, name)? else { return Ok(None) };
         at = Entry::read(view, child)?;
@@ -59,27 +62,25 @@ pub(super) fn strictest(
     Ok(stricter(caller, then, Some(now)))
 }
 
-/// Returns the mode to report for the inode `then` of `tables`. At a past moment, it lacks what the group and others
-/// have lost since. Restores and copies take that mode, and must not reopen an entry that was closed.
-pub(in crate::engine::namespace) fn shown_permissions(
+/// Returns the record to report for the inode `then` of `tables`. At a past moment, it has its present owner and group,
+/// and only the rights of both times. Restores and copies take these, and must not reopen an entry that was closed.
+pub(in crate::engine::namespace) fn shown<'r>(
     tables: &dyn Tables,
     id: InodeId,
-    then: &InodeRecord,
-) -> Result<Permissions, StoreError> {
-    let permissions = permissions_of(then);
+    then: &'r InodeRecord,
+) -> Result<Cow<'r, InodeRecord>, StoreError> {
     if !tables.is_moment() {
-        return Ok(permissions);
+        return Ok(Cow::Borrowed(then));
     }
     let now = inodes::require(present(tables), id)?;
-    let now_bits = permissions_of(&now).bits();
-    let others = now_bits & 0o007;
-    // Otherwise the group bits of that time cover users who now count as others.
-    let has_its_groups = then.group == now.group
-        && then.acl.is_empty() == now.acl.is_empty()
-        && then.acl.iter().all(|entry| now.acl.contains(entry));
-    let group = if has_its_groups { now_bits & 0o070 } else { others << 3 };
-    let narrowed = Permissions::new(permissions.bits() & (!0o077 | group | others));
-    Ok(narrowed.expect("fewer bits are a mode").with_acl(permissions.has_acl()))
+    if has_same_access(then, &now) {
+        return Ok(Cow::Borrowed(then));
+    }
+    let acl = acl_of(&now)?.narrowed_to(&acl_of(then)?, then.group == now.group);
+    let sticky = (permissions_of(then).bits() | permissions_of(&now).bits()) & !0o777;
+    let (owner, group) = (now.owner, now.group);
+    let record = InodeRecord { owner, group, permissions: Some(sticky), ..then.clone() };
+    Ok(Cow::Owned(with_acl(record, &acl)))
 }
 
 fn present(view: &dyn Tables) -> &dyn Tables {

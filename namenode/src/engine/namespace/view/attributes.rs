@@ -7,6 +7,7 @@ use prost::Message;
 use super::ListPage;
 use super::place::{self, Place};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::access::moment::shown;
 use crate::engine::namespace::attributes::xattr::visible_xattrs;
 use crate::engine::records::inodes;
 use crate::engine::tables::Tables;
@@ -34,7 +35,8 @@ pub(crate) fn page_attributes(
         } else {
             visible_xattrs(tables, status.inode, "")?
         };
-        let attributes = EntryAttributes { acl: record.acl, xattrs };
+        let attributes =
+            EntryAttributes { acl: shown(tables, status.inode, &record)?.acl.clone(), xattrs };
         bytes += attributes.encoded_len();
         found.push(attributes);
         if bytes >= PAGE_BYTES {

@@ -13,6 +13,7 @@ use doldam_proto::wire::{Caller, TotalsRecord};
 use super::place::{self, Place};
 use super::{ListPage, Viewer, list_as, parse_path, path_of, stat_for, viewer};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::access::moment::shown;
 use crate::engine::namespace::attributes::acl::acl_of;
 use crate::engine::records::{BREAK, CONTINUE, children, inodes, meta, snapshots, totals};
 use crate::engine::tables::{StoreError, Tables};
@@ -24,7 +25,9 @@ const COUNTED_MAX: u64 = 50_000;
 pub(crate) fn acl(tables: &dyn Tables, path: &FsPath) -> Result<Acl, NamespaceError> {
     Ok(acl_of(&match place::find(tables, path)? {
         Place::Now(inode) | Place::Snapshots(inode) => inodes::require(tables, inode)?,
-        Place::Then(past, inode) => inodes::require(&past, inode)?,
+        Place::Then(past, inode) => {
+            shown(&past, inode, &inodes::require(&past, inode)?)?.into_owned()
+        }
     })?)
 }
 
