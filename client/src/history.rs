@@ -22,6 +22,8 @@ use crate::{Client, ClientError, FsError};
 
 /// The pause between two checks whether a deleted tree has entered history.
 const WALK_POLL: Duration = Duration::from_millis(50);
+/// After this many polls without progress, garbage collection counts as paused.
+const IDLE_POLLS_MAX: u32 = 50;
 /// The most paths in [`Purged::remaining`].
 const REMAINING_MAX: usize = 100;
 
@@ -243,6 +245,20 @@ impl History {
             walking_since = self.client.metadata().history_status(None).await?.walking_since;
         }
         Ok((status, counters))
+    }
+
+    /// Waits until garbage collection has handed the entries that were deleted so far to history, or stands still.
+    /// After the deletion of a large tree, that takes longer than the timeout of a call.
+    async fn handed_over(&self) -> Result<(), ClientError> {
+        let first = self.client.metadata().history_status(None).await?;
+        let (mut head, mut idle_polls) = (first.garbage_head, 0);
+        while head < first.garbage_tail && idle_polls < IDLE_POLLS_MAX {
+            tokio::time::sleep(WALK_POLL).await;
+            let next = self.client.metadata().history_status(None).await?.garbage_head;
+            idle_polls = if next == head { idle_polls + 1 } else { 0 };
+            head = next;
+        }
+        Ok(())
     }
 
     fn pages(

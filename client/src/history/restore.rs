@@ -145,6 +145,9 @@ impl Job {
             self.tell(RestoreEvent::Incomplete { is_lasting: self.stamp < counters.lasting_from })
                 .await;
         }
+        if !self.dry_run {
+            self.history.handed_over().await?;
+        }
         loop {
             let first = self.first_steps().await?;
             self.run_steps(first).await?;

@@ -10,8 +10,8 @@ use doldam_proto::object::VersionPath;
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR, moment_name};
 use doldam_proto::trash::original_path;
 use doldam_proto::wire::{
-    Caller, HistoryEntry, HistoryStatusResponse, ListHistoryRequest, ListHistoryResponse,
-    PastCause, PastRecord, RowId,
+    Caller, CountersRecord, HistoryEntry, HistoryStatusResponse, ListHistoryRequest,
+    ListHistoryResponse, PastCause, PastRecord, RowId,
 };
 
 use super::{parse_path, path_of};
@@ -20,8 +20,8 @@ use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::past::clock::{Timeline, micros, shown};
 use crate::engine::namespace::past::ending;
 use crate::engine::namespace::versions::{id_of, is_hidden, place_of};
-use crate::engine::records::inodes;
 use crate::engine::records::past::{self, Position, Queue};
+use crate::engine::records::{inodes, meta};
 use crate::engine::tables::{StoreError, Tables};
 
 /// The number of rows that one page examines.
@@ -34,7 +34,10 @@ pub(crate) fn status(
 ) -> Result<HistoryStatusResponse, NamespaceError> {
     let Some(timeline) = Timeline::of(tables)? else { return Ok(HistoryStatusResponse::default()) };
     let stamp = at_ms.map(|time| timeline.stamp_at(micros(time))).transpose()?.flatten();
+    let CountersRecord { garbage_head, garbage_tail, .. } = meta::counters(tables)?;
     Ok(HistoryStatusResponse {
+        garbage_head,
+        garbage_tail,
         counters: Some(timeline.counters),
         keep_ms: 0,
         earliest: shown(timeline.wall_us(timeline.counters.earliest)),
