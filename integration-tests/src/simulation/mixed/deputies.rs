@@ -42,8 +42,12 @@ pub(in crate::simulation) async fn check(world: &World, admin: &Client) -> Resul
     for _ in 0..2 {
         let marker = format!("{place}/marker");
         retry(async || touch(admin, &marker).await).await?;
-        let deadline = Instant::now() + HEALING_MAX;
+        let (deadline, mut leader) = (Instant::now() + HEALING_MAX, world.group.last_leader());
         while retry(async || has_file(admin, place, "marker").await).await? {
+            // To a new leader whose clock is behind, the marker is from the future.
+            if std::mem::replace(&mut leader, world.group.last_leader()) != leader {
+                retry(async || touch(admin, &marker).await).await?;
+            }
             if Instant::now() >= deadline {
                 return Err(Violation::new(NO_DEPUTY, format!("{marker} does not expire")));
             }
