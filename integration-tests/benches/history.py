@@ -114,7 +114,8 @@ def main() -> None:
     parser.add_argument("--baseline", help="compare with this release without history, instead of turning it off")
     parser.add_argument("--only", choices=["rates", "tree", "flood"], help="run only this benchmark")
     parser.add_argument("--rounds", type=int, default=7, help="alternate this often between the clusters")
-    parser.add_argument("--tree", type=int, default=1_000_000, help="put this many files in the tree")
+    # History keeps a million short-lived entries, including the directories.
+    parser.add_argument("--tree", type=int, default=990_000, help="put this many files in the tree")
     parser.add_argument("--flood", type=int, default=5_000_000, help="write and delete this many files")
     options = parser.parse_args()
     without = (options.baseline, "") if options.baseline else (options.doldam, OFF)
