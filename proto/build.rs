@@ -35,6 +35,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "InodeRecord.version",
         "ObjectAttributes.lock",
         "PendingWrite.object",
+        "PendingWrite.patched",
+        "RequestId.fence",
         "CreateCommand.object",
         "CreateCommand.access",
         "CreateCommand.spare",

@@ -25,15 +25,17 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::path::FsPath;
 use doldam_runtime::planted::{Safeguard, is_off};
-use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt, try_unfold};
+use futures::stream::{BoxStream, FuturesUnordered, StreamExt, TryStreamExt, try_unfold};
 use tokio::sync::Mutex;
 
 use crate::Progress;
 use crate::block_stream::StreamFailure;
-use crate::block_stream::compose::{NewBlock, compose_block};
+use crate::block_stream::compose::{NewBlock, Recipe, compose_block};
+use crate::block_stream::patch::Patched;
 use crate::client::Inner;
 use crate::engine::write_pipeline::Allocation;
 use crate::error::{ClientError, NodeFailure};
+use crate::patch::BlockChanges;
 use crate::read::open_file::OpenFile;
 use crate::write::driver::OpenWrite;
 
@@ -54,6 +56,28 @@ struct Part {
 pub(crate) struct Plan {
     index: u32,
     parts: Vec<Part>,
+    /// For a patched block: the bytes that replace those of its only part, or follow it.
+    changes: Option<BlockChanges>,
+    /// The block for the first attempt, if it is allocated already.
+    allocated: Option<AllocatedBlock>,
+}
+
+impl Plan {
+    /// Plans a block that starts with `kept` bytes of the block at the same `index` of `file`, and has `changes`.
+    pub(crate) fn patched(
+        file: &Arc<OpenFile>,
+        index: u32,
+        kept: u64,
+        changes: BlockChanges,
+        allocated: Option<AllocatedBlock>,
+    ) -> Self {
+        let base =
+            (kept > 0).then(|| Part { file: Arc::clone(file), index, start: 0, length: kept });
+        // A copy shares an unchanged block without adding to its file.
+        let is_copy = changes.is_empty() && [changes.length, file.block_length(index)] == [kept; 2];
+        let changes = (!is_copy).then_some(changes);
+        Self { index, parts: base.into_iter().collect(), changes, allocated }
+    }
 }
 
 /// The next bytes of the new file.
@@ -154,7 +178,7 @@ impl Planner {
         }
         let index = (self.length / self.block_bytes) as u32;
         self.length += self.block_bytes - room;
-        Ok((!parts.is_empty()).then_some(Plan { index, parts }))
+        Ok((!parts.is_empty()).then_some(Plan { index, parts, changes: None, allocated: None }))
     }
 }
 
@@ -198,6 +222,16 @@ pub(crate) async fn make_blocks(
         let plan = planner.lock().await.next().await?;
         Ok::<_, ClientError>(plan.map(|plan| (plan, planner)))
     });
+    make_planned(write, plans.boxed(), parallel, progress).await
+}
+
+/// Has the datanodes build the blocks of `plans`, `parallel` at a time.
+pub(crate) async fn make_planned(
+    write: &OpenWrite,
+    plans: BoxStream<'_, Result<Plan, ClientError>>,
+    parallel: usize,
+    progress: Option<&Progress>,
+) -> Result<ComposedBlocks, ClientError> {
     let making = plans.map_ok(|plan| make_block(write, plan)).try_buffered(parallel);
     let (mut making, mut tree) = (pin!(making), FileTree::new());
     let (mut commits, mut rewritten) = (Vec::new(), 0);
@@ -221,7 +255,7 @@ pub(crate) async fn make_blocks(
 }
 
 /// Has the datanodes build one block. Returns the block's commit for the namenode, and the number of failed attempts.
-async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32), ClientError> {
+async fn make_block(write: &OpenWrite, mut plan: Plan) -> Result<(BlockCommit, u32), ClientError> {
     let metadata = &write.inner.metadata;
     let mut tried = Vec::new();
     let mut excluded = Vec::new();
@@ -240,7 +274,10 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
         let rounds = 0;
         let allocation =
             Allocation { index, commits, replaces, excluded: Vec::clone(&excluded), rounds };
-        let allocated = metadata.allocate_near(write.inode, &allocation, near, &write.trace).await;
+        let allocated = match plan.allocated.take() {
+            Some(block) => Ok(block),
+            None => metadata.allocate_near(write.inode, &allocation, near, &write.trace).await,
+        };
         let block = match allocated {
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if is_near => {
                 is_near = false; // Retry without preferring the source's datanodes. Others can fetch the data.
@@ -255,11 +292,20 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if !tried.is_empty() => break,
             allocated => allocated?,
         };
-        let mut is_shared = is_whole_block(&pieces);
-        if is_shared && (attempts > 0 || attempts_max == 1 || block.targets.len() == 1) {
-            (pieces, is_shared) = (split_to_force_verification(&pieces[0]), false);
-        }
-        let made = compose_on_all_targets(write, &block, &pieces, &mut tried).await;
+        let is_alone = attempts > 0 || attempts_max == 1 || block.targets.len() == 1;
+        let (recipe, is_shared) = if let Some(changes) = &plan.changes {
+            // A replica that is built on the only one of the old block is as good as that.
+            let has_others = pieces.first().is_some_and(|base| base.source.replicas.len() > 1);
+            let must_copy = is_alone && has_others;
+            let patched = Patched { base: pieces.first(), changes, must_copy };
+            (Recipe::Patch(patched), has_others && !must_copy)
+        } else {
+            if is_alone && is_whole_block(&pieces) {
+                pieces = split_to_force_verification(&pieces[0]);
+            }
+            (Recipe::Pieces(&pieces), is_whole_block(&pieces))
+        };
+        let made = compose_on_all_targets(write, &block, recipe, &mut tried).await;
         // A replica that is hard-linked to the source block is not read or verified, so it may be corrupt. A single
         // such replica is therefore not enough. Nor is any other if another attempt may reach the minimum replication.
         let is_one_enough =
@@ -302,7 +348,7 @@ fn largest(pieces: &[BlockPiece]) -> Option<BlockId> {
 async fn compose_on_all_targets(
     write: &OpenWrite,
     block: &AllocatedBlock,
-    pieces: &[BlockPiece],
+    recipe: Recipe<'_>,
     tried: &mut Vec<NodeFailure>,
 ) -> Option<BlockCommit> {
     let streams = &write.inner.streams;
@@ -312,7 +358,7 @@ async fn compose_on_all_targets(
         .map(|node| async move {
             let AllocatedBlock { id, generation, index, .. } = *block;
             let new = NewBlock { id, generation, index };
-            (node, compose_block(streams, write, node, new, pieces).await)
+            (node, compose_block(streams, write, node, new, recipe).await)
         })
         .collect();
     let mut made: Option<BlockCommit> = None;

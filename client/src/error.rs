@@ -355,6 +355,11 @@ impl ClientError {
         matches!(self.refusal(), Some(FsError::NotFound { .. }))
     }
 
+    /// Returns whether the file is an S3 version, which can only be replaced.
+    pub fn is_version(&self) -> bool {
+        matches!(self.refusal(), Some(FsError::NotAllowed { cause: Some(Cause::Version), .. }))
+    }
+
     /// Returns whether a write failed because a datanode is full. An exceeded quota does not count.
     pub fn is_out_of_space(&self) -> bool {
         match self {

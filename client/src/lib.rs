@@ -52,6 +52,7 @@
 //! | `File::create_new` | [`Client::create`]: a [`FileWriter`] is `AsyncWrite` |
 //! | `File::create` | `Client::create` with [`overwrite`](CreateOptions::overwrite) |
 //! | `OpenOptions::append`, `File::set_len` | [`Client::append`], [`Client::truncate`] |
+//! | `FileExt::write_at` | [`Client::edit`]: a [`FileEditor`] commits its changes atomically |
 //! | `metadata`, `try_exists` | [`Client::stat`], [`Client::try_stat`] |
 //! | `read_dir` | [`Client::list`], or [`Client::walk`] to list recursively |
 //! | `create_dir`, `create_dir_all` | [`Client::mkdir`] |
@@ -59,7 +60,7 @@
 //! | `symlink`, `read_link` | [`Client::symlink`], [`Client::read_link`]. No call follows a link. |
 //!
 //! Unlike a local file, a new file becomes visible when it is **closed**, so end each write with [`FileWriter::close`]
-//! or `shutdown`. Dropping the writer aborts the write. Existing bytes cannot be overwritten in place.
+//! or `shutdown`. Dropping the writer aborts the write.
 //!
 //! The library also offers:
 //!
@@ -86,10 +87,13 @@ mod erasure;
 mod error;
 mod forwarded;
 pub mod history;
+#[doc(hidden)]
+pub mod locks;
 mod metadata;
 mod namespace;
 #[doc(hidden)]
 pub mod objects;
+mod patch;
 mod read;
 mod resume;
 pub mod security;
@@ -141,6 +145,7 @@ pub use namespace::trash::{DeletedFile, TrashStream};
 pub use namespace::user_quota::UserQuota;
 pub use namespace::walk::WalkStream;
 pub use namespace::xattr::XattrMode;
+pub use patch::{EditOptions, FileEditor, Patch, PatchWrite};
 pub use read::byte_stream::ByteStream;
 pub use read::get::{GetOptions, ReadReport};
 pub use read::reader::{BadReplica, FileReader, Verification};

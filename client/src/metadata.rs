@@ -24,6 +24,7 @@ mod fsck;
 mod hadoop_call;
 mod history_calls;
 mod lease;
+mod lock_calls;
 mod member_calls;
 pub(crate) mod method;
 mod quota_calls;

@@ -3,6 +3,7 @@
 pub(crate) mod block_reader;
 pub(crate) mod buffer_pool;
 pub(crate) mod byte_stream;
+mod differences;
 pub(crate) mod get;
 pub(crate) mod hold;
 pub(crate) mod open_file;

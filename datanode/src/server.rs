@@ -421,6 +421,7 @@ pub(crate) fn build_store(storages: Vec<Arc<Storage>>, found: Vec<Scan>) -> Arc<
     }
     for key in oversized {
         store.replicas.trim(key.block);
+        store.map.lock().inventory.note_extended(key);
     }
     store.deferred_syncs.queue_found_unsynced(unsynced);
     for (key, what) in damage {

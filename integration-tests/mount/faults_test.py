@@ -123,9 +123,9 @@ def test_a_flipped_bit_never_reaches_a_program(new_cluster, new_mount):
         while piece := program(os.read, file, MIB):
             read += piece
     assert read == DATA[: len(read)]
-    # Staging must not give the damaged bytes a new checksum.
+    # A commit must not give the damaged bytes a new checksum.
     with fails(EIO):
-        program.patch("lost", 0, b"text")
+        program.patch("lost", 5 * MIB + 9, b"text")
 
 
 def test_erasure_coded_files_are_changed_and_read_without_a_datanode(new_cluster, new_mount):

@@ -5,7 +5,7 @@ import os
 import re
 import resource
 from contextlib import suppress
-from errno import EACCES, EAGAIN, EBUSY, EDQUOT, ENOSPC, EOPNOTSUPP, EPERM, EROFS, ESTALE
+from errno import EACCES, EAGAIN, EBUSY, EDQUOT, ENOSPC, EPERM, EROFS, ESTALE
 from pathlib import Path
 
 import pytest
@@ -179,10 +179,8 @@ def test_locks_exclude_other_programs(mount, program, lock):
     other(lock, wanted, fcntl.LOCK_EX)
 
 
-def test_hard_links_and_pipes_are_refused(mount, program):
+def test_pipes_are_refused(mount, program):
     program.save("file", b"")
-    with fails(EPERM):
-        program(os.link, "file", "link")
     with fails(EPERM):
         program(os.mkfifo, "pipe")
     assert mount.stored_names() == ["file"]
@@ -235,15 +233,15 @@ def test_safe_mode_gives_erofs(cluster, mount, program):
     assert mount.stored("file") == DATA
 
 
-def test_a_random_write_beyond_the_staging_limit_is_refused(cluster, new_mount):
+def test_random_writes_beyond_the_staging_limit_are_committed_early(cluster, new_mount):
     mount = new_mount(cluster).start("--staging-limit", "1MiB")
     program = mount.program()
     program.save("large", DATA)
-    with fails(EOPNOTSUPP):
-        program.patch("large", 0, b"text")
-    assert mount.stored("large") == DATA
-    wait_until("the log names the option", lambda: "--staging-limit" in mount.log.read_text())
-    assert f"{mount.remote}/large" in mount.log.read_text()
+    file = program(os.open, "large", os.O_RDWR)
+    program.write(file, DATA[::-1])
+    assert mount.stored("large")[:MIB] == DATA[::-1][:MIB]
+    program(os.close, file)
+    assert mount.stored("large") == DATA[::-1]
 
 
 def test_a_full_staging_disk_gives_enospc_and_keeps_the_file(cluster, new_mount):
@@ -253,7 +251,7 @@ def test_a_full_staging_disk_gives_enospc_and_keeps_the_file(cluster, new_mount)
         program = mount.start("--staging-dir", staging).program()
         program.save("large", DATA)
         with fails(ENOSPC):
-            program.patch("large", 0, b"text")
+            program.write(program(os.open, "large", os.O_RDWR), DATA[::-1])
         assert mount.stored("large") == DATA
         program.save("small", b"before")
         program.patch("small", 0, b"B")

@@ -71,10 +71,11 @@ def test_a_live_mount_is_not_replaced_and_ends_with_fusermount3(mount):
 
 def test_a_background_mount_keeps_its_log(cluster, new_mount):
     mount = new_mount(cluster)
-    mount.sh('cd; "$@"', *mount.command("--background", "--staging-limit", "1KiB"))
+    mount.sh('cd; "$@"', *mount.command("--background"))
     mount.put("file", DATA)
-    with pytest.raises(OSError, match="not supported"):
-        mount.program().patch("file", 0, b"x")
+    cluster.run("quota", "set", mount.remote, "--space", "1KiB")
+    with pytest.raises(OSError, match="quota"):
+        mount.program().patch("file", len(DATA), b"x")
     assert f"{mount.remote}/file" in (mount.home / ".local/state/doldam/mount.log").read_text()
 
 

@@ -95,6 +95,8 @@ struct Shared {
     failed: AtomicBool,
     /// The index of this driver's last command that changed more than bookkeeping; 0 if there is none.
     last_change: AtomicU64,
+    /// The stamp of history in the state that was last pinned for a backup; 0 if there is none.
+    backed_up: AtomicU64,
     /// The uptime in milliseconds until which proposals are refused; 0 if they never were.
     refuses_until_ms: AtomicU64,
     tasks: BackgroundTasks,
@@ -266,6 +268,9 @@ impl Driver {
         let pinned = {
             let store = self.shared.store.read();
             self.check_current()?;
+            if let Ok(Some(past)) = meta::counters(&*store).map(|it| it.past) {
+                self.shared.backed_up.store(past.stamp, Ordering::Relaxed);
+            }
             store.pin()
         };
         let pinned = self.judge(pinned.map_err(NamespaceError::Store))?;
@@ -276,6 +281,11 @@ impl Driver {
     /// Returns the index of this driver's last command that changed more than bookkeeping, or 0 if there is none.
     pub(crate) fn last_change(&self) -> JournalIndex {
         JournalIndex(self.shared.last_change.load(Ordering::Relaxed))
+    }
+
+    /// Returns the stamp of history in the last backup that this driver has begun, or 0 if there is none.
+    pub(crate) fn backed_up(&self) -> u64 {
+        self.shared.backed_up.load(Ordering::Relaxed)
     }
 
     /// Refuses proposals for `period`, so that the last backup before a stop is complete.

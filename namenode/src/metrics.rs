@@ -55,6 +55,7 @@ methods! {
     RenewLease, Locate, Stat, StatBatch, List, Rename, Delete, Trash, ListTrash, SetReplication, SetTimes,
     SetAttributes, SetXattr, RemoveXattr, GetXattrs, SetPolicy, CreateSnapshot, DeleteSnapshot,
     SetUserQuota, ListUserQuotas, ChangeAcl, GetAcl, SetSafeMode,
+    BeginPatch, SetLocks, TestLock,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
     DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember, RenameSnapshot, RecoverLease,
     Enroll, Sync, WhoAmI, DeriveKey, RenewToken, SecurityStatus, ListUsers, Manage, ChangeDisk, ListManaged,

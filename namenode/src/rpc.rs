@@ -115,6 +115,10 @@ fn request_of(
     let refuse = |why: &str| FsError::InvalidArgument { field: "request".into(), why: why.into() };
     let mut request = request.ok_or_else(|| refuse("every change requires a request id"))?;
     request.client_id = own_client_id(&caller, &request.client_id);
+    if let Some(fence) = &mut request.fence {
+        let holder = ClientId::from_slice(&own_client_id(&caller, &fence.client_id));
+        fence.client_id = holder.ok_or_else(|| refuse("the fence has no client id"))?.to_bytes();
+    }
     let client = ClientId::from_slice(&request.client_id)
         .ok_or_else(|| refuse("the client id must have 16 bytes"))?;
     if client == ClientId([0; 16]) {

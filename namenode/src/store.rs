@@ -48,6 +48,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
+use parking_lot::Mutex;
 
 pub(crate) use self::builder::{StoreBuilder, exists, replace_files};
 pub use self::checkpoint::{
@@ -60,7 +61,7 @@ use self::overlay::{Entry, Overlay};
 pub use self::pinned::PinnedState;
 pub use self::scrub::{ScrubStep, Scrubber};
 use crate::engine::records::format;
-use crate::engine::tables::{Change, Changes, StoreError, Table, Tables, Visit};
+use crate::engine::tables::{Change, Changes, Spans, StoreError, Table, Tables, Visit};
 
 /// The default size of the database's page cache.
 pub const CACHE_BYTES_DEFAULT: usize = 128 << 20;
@@ -89,6 +90,7 @@ pub struct Store {
     frozen: Option<Arc<Overlay>>,
     active: Overlay,
     recent: LookupCache,
+    spans: Mutex<Spans>,
 }
 
 impl Store {
@@ -143,7 +145,14 @@ impl Store {
         let database = Arc::new(database);
         let snapshot = database.snapshot()?;
         let active = Overlay::after(snapshot.checkpointed);
-        Ok(Self { database, snapshot, frozen: None, active, recent: LookupCache::default() })
+        Ok(Self {
+            database,
+            snapshot,
+            frozen: None,
+            active,
+            recent: LookupCache::default(),
+            spans: Mutex::default(),
+        })
     }
 
     /// Returns the file whose copy of the header was damaged when the store opened, if any. The other copy was used.
@@ -273,6 +282,10 @@ fn has_file(disk: &Arc<dyn Disk>, dir: &Path, name: &str) -> Result<bool, StoreE
 }
 
 impl Tables for Store {
+    fn with_spans(&self, work: &mut dyn FnMut(&mut Spans)) {
+        work(&mut self.spans.lock());
+    }
+
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.reader().get(table, key)
     }

@@ -4,6 +4,7 @@
 pub mod block_stream;
 pub mod compose;
 pub mod datanode;
+pub mod patch;
 pub mod types;
 
 /// A message from a peer breaks a rule of its `.proto` file.

@@ -18,6 +18,7 @@ pub mod frame;
 pub mod group;
 pub mod id;
 pub mod limits;
+pub mod lock;
 pub mod migrate;
 pub mod mirror;
 pub mod node;

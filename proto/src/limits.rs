@@ -30,6 +30,12 @@ pub const STREAM_MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of source ranges in one message of a request that builds a block from existing blocks. With three
 /// replica locations each, that many ranges fill half of the message size limit.
 pub const BLOCK_PIECES_MAX: usize = 64;
+/// The maximum number of changed ranges in one message of a request that patches a block.
+pub const PATCH_RANGES_MAX: usize = 4096;
+/// The maximum number of ranges that one client may lock in one file.
+pub const FILE_LOCK_RANGES_MAX: usize = 1024;
+/// The maximum number of ranges that one user may lock in all files.
+pub const USER_LOCK_RANGES_MAX: u64 = 100_000;
 /// The maximum number of unacknowledged bytes that a writer has in flight on one pipeline.
 pub const WRITE_WINDOW_BYTES: u64 = 8 << 20;
 

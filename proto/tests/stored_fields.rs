@@ -43,6 +43,10 @@ const ADDED: &[(&str, u32, &str)] = &[
     ("Command", 83, "format 5"),
     ("Command", 84, "format 5"),
     ("Command", 85, "format 5"),
+    ("Command", 86, "format 5"),
+    ("Command", 87, "format 5"),
+    ("RequestId", 5, "it only refuses a command, and the journal has no refused ones"),
+    ("PendingWrite", 22, "format 5"),
     (
         "SnapshotRecord",
         7,
@@ -76,8 +80,14 @@ HistoryCommand 1 2 3 4
 ClockReading 1 2
 PastAccess 1 2 3 4
 PastCause 0 1 2 3 4 5
-PastCounters 1 2 3 4 5 6 7 8 9 10 11 12 13 14
-PastRecord 1 2 3 4 5 6 7 8 9 10 11 12 13
+PastCounters 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16
+PastRecord 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15
+BeginPatchCommand 1 2 3 4 5 6
+PatchedFile 1 2 3 4
+LockFence 1 2
+LockRange 1 2 3
+LockRecord 1 2 3
+SetLocksCommand 1 2 3 4
 PurgeRows 1
 RowId 1 2
 ScheduleRecord 1 2 3 4

@@ -67,6 +67,14 @@ pub(crate) struct MountArgs {
     #[arg(long, env = "DOLDAM_MOUNT_NO_EXEC", value_parser = FalseyValueParser::new())]
     no_exec: bool,
 
+    /// Let locks exclude only the programs of this mount. They are faster, but protect nothing from other machines.
+    #[arg(long, env = "DOLDAM_MOUNT_LOCAL_LOCKS", value_parser = FalseyValueParser::new())]
+    local_locks: bool,
+
+    /// Refuse to create a hard link, instead of making an independent copy.
+    #[arg(long, env = "DOLDAM_MOUNT_NO_LINK", value_parser = FalseyValueParser::new())]
+    no_link: bool,
+
     /// Store this many replicas of each block of a new file [default: the directory's or the cluster's setting].
     #[arg(long, env = "DOLDAM_REPLICATION", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_MAX)))]
@@ -81,11 +89,11 @@ pub(crate) struct MountArgs {
     #[arg(value_parser = parse_memory)]
     memory: u64,
 
-    /// Keep files with random writes in this local directory until they are closed.
+    /// Keep random writes in this local directory until they are committed.
     #[arg(long, env = "DOLDAM_MOUNT_STAGING_DIR", value_name = "DIR", default_value = "/var/tmp")]
     staging_dir: PathBuf,
 
-    /// Refuse random writes to files that are larger than this.
+    /// Commit random writes early when those of all files exceed this size.
     #[arg(long, env = "DOLDAM_MOUNT_STAGING_LIMIT", value_name = "SIZE", default_value = "1GiB")]
     #[arg(value_parser = parse_bytes)]
     staging_limit: u64,
@@ -153,6 +161,7 @@ impl MountArgs {
             memory_bytes: self.memory,
             staging_dir,
             staging_limit: self.staging_limit,
+            link_copies: !self.no_link,
             ..Settings::default()
         })
     }
@@ -198,8 +207,8 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
     // A working directory would keep its own file system busy.
     std::env::set_current_dir("/").map_err(CommandError::local("enter", "/"))?;
     let notifier = daemon::Notifier::connect();
-    let MountArgs { source, read_only, allow_other, no_exec, .. } = args;
-    let options = MountOptions { source, read_only, allow_other, no_exec };
+    let MountArgs { source, read_only, allow_other, no_exec, local_locks, .. } = args;
+    let options = MountOptions { source, read_only, allow_other, no_exec, local_locks };
     let mount = Mount::start(Arc::clone(&files), &point, &options).map_err(refused)?;
 
     let tasks = BackgroundTasks::default();

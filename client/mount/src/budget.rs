@@ -15,6 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 pub(crate) use writer::BudgetedWriter;
 
+use crate::read::groups::RecentGroups;
+
 /// The bytes that one permit stands for.
 const UNIT_BYTES: u64 = 4 << 10;
 const BUDGET_BYTES_MIN: u64 = 16 << 20;
@@ -36,6 +38,7 @@ struct Pools {
     pinned_share: Pool,
     /// The number of tasks that wait for `buffers`.
     waiters: watch::Sender<usize>,
+    recent_groups: RecentGroups,
 }
 
 #[derive(Debug)]
@@ -79,7 +82,13 @@ impl Budget {
             read_ahead_share: Pool::new(buffers / 2),
             pinned_share: Pool::new(buffers / 2),
             waiters: watch::Sender::new(0),
+            recent_groups: RecentGroups::default(),
         }))
+    }
+
+    /// Returns the cache for small reads, whose size is fixed.
+    pub(crate) fn recent_groups(&self) -> &RecentGroups {
+        &self.0.recent_groups
     }
 
     /// Returns the number of reserved bytes.

@@ -7,6 +7,8 @@ pub(crate) mod draft;
 pub(crate) mod errno;
 pub(crate) mod inode;
 pub(crate) mod listing;
+pub(crate) mod locks;
+pub(crate) mod pace;
 pub(crate) mod read_ahead;
 pub(crate) mod table;
 

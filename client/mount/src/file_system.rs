@@ -1,14 +1,21 @@
 //! [`FileSystem`]: the POSIX operations, implemented with the client library.
 //!
-//! Locks are taken in this order: the content of one file, `renames`, `files`, `table`. No operation takes
+//! Locks are taken in this order: the locks of one file, its content, `renames`, `files`, `table`. No operation takes
 //! `renames` twice. The larger steps return boxed futures, so that each is compiled once.
 
 #![expect(clippy::missing_errors_doc, reason = "each fails like the system call of its name")]
 
 pub(crate) mod attributes;
+mod copying;
 mod directories;
 mod files;
+mod locking;
 mod names;
+mod pages;
+mod races;
+mod slow_writes;
+mod staging;
+mod stopping;
 mod writing;
 
 use std::collections::BTreeMap;
@@ -17,24 +24,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use doldam_client::{Client, ClientError, FileStatus, FsError, FsPath, Permissions};
+use doldam_client::locks::Fence;
+use doldam_client::{Client, ClientError, FileStatus, FsError, FsPath, Patch, Permissions};
 use doldam_runtime::clock::{Clock, SystemClock};
 use doldam_runtime::user::system_user;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 use tracing::{debug, warn};
 
 use crate::budget::Budget;
 use crate::engine::accounts::Accounts;
 use crate::engine::errno::{self, Outcome};
 use crate::engine::inode::{Attr, Kind, Moment, Presence, Stored, Version};
+use crate::engine::locks::Waits;
 use crate::engine::table::Table;
-use crate::engine::table::handles::Opened;
-use crate::stage::Stage;
 use directories::Directory;
 use files::File;
+use pages::Pages;
+use races::Pins;
+use stopping::Phase;
 
 /// The id of an owner without a local account.
 const NOBODY: u32 = 65534;
@@ -56,14 +66,16 @@ pub struct Settings {
     pub gid: u32,
     /// The limit for read-ahead and write buffers together.
     pub memory_bytes: u64,
-    /// The local directory for copies of files that are written randomly.
+    /// The local directory for uncommitted random writes.
     pub staging_dir: PathBuf,
-    /// The largest size of such a copy.
+    /// The size of all those at which they are committed early.
     pub staging_limit: u64,
     /// The replication factor of new files. `None` uses the cluster's default.
     pub replication: Option<u32>,
     /// The block size of new files. `None` uses the cluster's default.
     pub block_bytes: Option<u64>,
+    /// Whether `link` makes a copy. Otherwise it fails with `EPERM`.
+    pub link_copies: bool,
 }
 
 impl Default for Settings {
@@ -78,6 +90,7 @@ impl Default for Settings {
             staging_limit: 1 << 30,
             replication: None,
             block_bytes: None,
+            link_copies: true,
         }
     }
 }
@@ -104,9 +117,11 @@ pub struct FileSystem {
     users: Accounts,
     groups: Accounts,
     budget: Budget,
+    /// The size of all stages.
+    staged_bytes: Arc<AtomicU64>,
     clock: SystemClock,
     sequence: AtomicU64,
-    is_stopping: AtomicBool,
+    phase: Mutex<Phase>,
     /// Whether a commit failed when no program was left to receive the error.
     has_lost_data: AtomicBool,
     /// The minute, counted from the Unix epoch, of the last warning about too few replicas.
@@ -116,6 +131,11 @@ pub struct FileSystem {
     /// Clients whose leases cover no write. A lease is renewed as a whole, so each writer has its own. That of a failed
     /// write is not used again, and expires even if the namenode never received the abort.
     idle_leases: Mutex<Vec<Client>>,
+    pub(crate) pages: Pages,
+    pins: Mutex<Pins>,
+    waits: Mutex<Waits>,
+    /// Wakes the programs that wait for a lock of another one on this mount.
+    lock_released: Notify,
     table: Mutex<Table>,
     files: Mutex<BTreeMap<u64, Arc<File>>>,
     directories: Mutex<BTreeMap<u64, Arc<Directory>>>,
@@ -138,13 +158,7 @@ impl FileSystem {
             return Err(FsError::NotADirectory { path: settings.root }.into());
         }
         if !settings.read_only {
-            Stage::new(&settings.staging_dir, Version::default()).await.map_err(|source| {
-                ClientError::Local {
-                    action: "stage files in",
-                    path: settings.staging_dir.clone(),
-                    source,
-                }
-            })?;
+            Patch::new(&settings.staging_dir, 0).await?;
         }
         let user = if client.config().credentials.is_some() {
             client.who_am_i().await?.user
@@ -158,14 +172,19 @@ impl FileSystem {
             users: Accounts::new(&read("/etc/passwd"), &user, settings.uid, NOBODY),
             groups: Accounts::new(&read("/etc/group"), &status.group, settings.gid, settings.gid),
             budget: Budget::new(settings.memory_bytes),
+            staged_bytes: Arc::default(),
             clock: SystemClock::default(),
             sequence: AtomicU64::new(1),
-            is_stopping: AtomicBool::new(false),
+            phase: Mutex::new(Phase::Running),
             has_lost_data: AtomicBool::new(false),
             shortfall_minute: AtomicU64::new(0),
             renames: RwLock::new(()),
             table: Mutex::new(Table::new(root, stored, Moment::default())),
             idle_leases: Mutex::default(),
+            pages: Pages::default(),
+            pins: Mutex::default(),
+            waits: Mutex::default(),
+            lock_released: Notify::new(),
             files: Mutex::default(),
             directories: Mutex::default(),
             client,
@@ -194,14 +213,6 @@ impl FileSystem {
         self.table.lock().inodes_after(after, count)
     }
 
-    /// Releases a handle that never reached the kernel, which has therefore kept any outdated pages.
-    pub async fn undo_open(&self, ino: u64, opened: Opened) -> Outcome {
-        if opened.changed {
-            self.table.lock().outdate_cache(ino);
-        }
-        self.release(opened.handle).await
-    }
-
     fn now(&self) -> Moment {
         let sequence = self.sequence.fetch_add(1, Ordering::SeqCst);
         Moment { sequence, uptime: self.clock.now(), wall_ms: self.clock.wall_ms() }
@@ -215,8 +226,11 @@ impl FileSystem {
         self.table.lock().is(ino, presence)
     }
 
-    fn take_lease(&self) -> Client {
-        self.idle_leases.lock().pop().unwrap_or_else(|| self.client.with_own_lease())
+    /// Returns a client for one write, which fails once the locks behind `fence` are lost.
+    fn take_lease(&self, fence: Option<Fence>) -> Client {
+        let lease = self.idle_leases.lock().pop().unwrap_or_else(|| self.client.with_own_lease());
+        lease.set_fence(fence);
+        lease
     }
 
     /// Keeps a lease for reuse, if `errno` shows that its write never began.
@@ -246,7 +260,7 @@ impl FileSystem {
     }
 
     fn check_running(&self) -> Outcome {
-        if self.is_stopping.load(Ordering::SeqCst) { Err(Errno::ROFS) } else { Ok(()) }
+        self.check_phase(Phase::Running)
     }
 
     fn stored(&self, status: &FileStatus) -> Stored {

@@ -4,6 +4,7 @@
 //! so the writes of a file start in the order in which the kernel sent them. That thread never waits for the cluster.
 
 mod adapter;
+mod capabilities;
 mod convert;
 mod dispatch;
 mod interrupt;
@@ -12,23 +13,25 @@ mod mount_point;
 mod mount_table;
 mod prune;
 mod reply;
+mod runner;
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
 use doldam_runtime::tasks::{run_blocking, spawn_detached};
-use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use fuser::{Config, INodeNo, MountOption, Session, SessionACL, SessionUnmounter};
 use prometheus_client::registry::Registry;
+use rustix::io::Errno;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use self::adapter::Adapter;
 use self::dispatch::Dispatcher;
 use self::metrics::Metrics;
 pub use self::mount_point::{MountPoint, check_requirements};
+use self::runner::Adapter;
 use crate::FileSystem;
 
 /// The kernel's read-ahead, which also limits the size of its read requests. Its default is 128 KiB.
@@ -46,6 +49,7 @@ pub struct MountError {
 
 /// How the kernel treats a mount.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct MountOptions {
     /// The source that `mount` and `df` show. `mount -a` compares it with the first field in `/etc/fstab`.
     pub source: String,
@@ -55,6 +59,8 @@ pub struct MountOptions {
     pub allow_other: bool,
     /// Whether programs in the mount cannot be run.
     pub no_exec: bool,
+    /// Whether the kernel keeps the locks, so that they exclude only the programs of this mount.
+    pub local_locks: bool,
 }
 
 impl MountOptions {
@@ -97,15 +103,22 @@ impl Mount {
         let path = point.path().to_owned();
         let metrics = Metrics::default();
         let registry = Arc::new(metrics.registry(Arc::clone(&files)));
-        let notifier = Arc::new(OnceLock::new());
         let dispatcher = Arc::new(Dispatcher::new(Handle::current(), metrics));
         let adapter =
-            Adapter { files: Arc::clone(&files), dispatcher, notifier: Arc::clone(&notifier) };
+            Adapter { files: Arc::clone(&files), dispatcher, local_locks: options.local_locks };
         let mut session = Session::new(adapter, &path, &options.config())
             .map_err(|cause| point.refusal(&cause))?;
-        notifier.get_or_init(|| session.notifier());
-        let pruning = prune::run(files, session.notifier());
-        let pruning = AbortOnDropHandle::new(spawn_detached("prune inodes", pruning));
+        let notifier = session.notifier();
+        files.pages.attach(Arc::new(move |ino| match notifier.inval_inode(INodeNo(ino), 0, 0) {
+            // The kernel has no pages once it is unmounted.
+            Err(cause) if Errno::from_io_error(&cause) == Some(Errno::NODEV) => Ok(()),
+            dropped => dropped,
+        }));
+        let pruning = prune::run(Arc::clone(&files), session.notifier());
+        let upkeep = async move {
+            tokio::join!(pruning, files.save_slow_writes(), files.drop_refused_pages())
+        };
+        let upkeep = AbortOnDropHandle::new(spawn_detached("mount upkeep", upkeep));
         let mount = Self {
             device: mount_table::device_at(&path),
             path,
@@ -120,7 +133,7 @@ impl Mount {
             if let Err(cause) = session.run() {
                 failure.get_or_init(|| cause);
             }
-            drop(pruning);
+            drop(upkeep);
             drop(ended);
         }));
         mount.raise_read_ahead();

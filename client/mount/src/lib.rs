@@ -10,7 +10,9 @@ pub mod fuse;
 mod read;
 mod stage;
 
+pub use doldam_client::locks::LockRange;
 pub use engine::inode::{Attr, Kind, ROOT, TTL};
+pub use engine::locks::Lock;
 pub use engine::table::handles::{OpenMode, Opened};
 pub use file_system::attributes::{SetAttr, Space, Time};
 pub use file_system::{FileSystem, Settings, Usage};

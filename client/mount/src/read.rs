@@ -3,10 +3,12 @@
 //! A [`Reader`] gives each sequential run of requests a *stream*, which reads ahead in a task of its own. Every other
 //! request is read directly, as is one whose stream fails or is evicted. So only a direct read reports an error.
 
+pub(crate) mod groups;
 mod stream;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use doldam_client::{ClientError, FileReader, FileStatus};
@@ -47,6 +49,8 @@ impl Source for FileReader {
 /// Reads a file as it was when it was opened. Dropping it cancels its read-ahead.
 #[derive(Debug)]
 pub(crate) struct Reader<S = FileReader> {
+    /// Identifies its groups among the recent ones.
+    id: u64,
     source: Arc<S>,
     budget: Budget,
     state: Mutex<State>,
@@ -63,11 +67,17 @@ impl Reader {
     pub(crate) fn status(&self) -> &FileStatus {
         self.source.status()
     }
+
+    pub(crate) fn source(&self) -> &FileReader {
+        &self.source
+    }
 }
 
 impl<S: Source> Reader<S> {
     pub(crate) fn new(source: S, budget: &Budget) -> Self {
-        Self { source: Arc::new(source), budget: budget.clone(), state: Mutex::default() }
+        static READERS: AtomicU64 = AtomicU64::new(0);
+        let id = READERS.fetch_add(1, Ordering::Relaxed);
+        Self { id, source: Arc::new(source), budget: budget.clone(), state: Mutex::default() }
     }
 
     /// Reads `length` bytes at `offset`, or fewer only at the end of the file. Calls may be concurrent. Cancel-safe.
@@ -76,15 +86,28 @@ impl<S: Source> Reader<S> {
         if request.is_empty() {
             return Ok(Bytes::new());
         }
+        let start = request.start / GROUP_BYTES * GROUP_BYTES;
+        let group = start..self.source.length().min(start + GROUP_BYTES);
+        let is_small = request.end <= group.end && request != group;
+        let part = (request.start - start) as usize..(request.end - start) as usize;
+        let recent = self.budget.recent_groups();
         if let Some(stream) = self.stream_for(&request)
             && let Some(bytes) = stream.read(&request).await
         {
             return Ok(bytes);
         }
+        if is_small && let Some(group) = recent.get((self.id, start)) {
+            return Ok(group.slice(part));
+        }
         // Whole checksum groups arrive, and are copied if they span frames.
         let peak = 2 * (request.end - request.start + GROUP_BYTES);
         let _memory = self.budget.reserve_read(peak).await;
-        self.source.fetch(request).await
+        if !is_small {
+            return self.source.fetch(request).await;
+        }
+        let group = self.source.fetch(group).await?;
+        recent.keep((self.id, start), &group);
+        Ok(group.slice(part))
     }
 
     /// Returns a stream that has admitted `request`. Starts one if the request continues a sequential run.

@@ -19,6 +19,7 @@ from fsspec.transaction import Transaction  # type: ignore[import-untyped]
 
 from . import _native
 from ._connection import VARIABLES, Connection, Path, connections, number_variable, resolve, split_url
+from ._editor import DoldamEditor
 from ._ending import transfer
 from ._history import DoldamHistory
 from ._reader import DoldamReader
@@ -292,6 +293,8 @@ class DoldamFileSystem(StrictFileSystem):
     @overload
     def open(self, path: Path, mode: Literal["rb"] = "rb") -> DoldamReader: ...
     @overload
+    def open(self, path: Path, mode: Literal["r+b", "rb+"], *, autocommit: bool = ...) -> DoldamEditor: ...
+    @overload
     def open(
         self, path: Path, mode: Literal["wb", "xb", "ab"], *, replication: int | None = None, autocommit: bool = ...
     ) -> DoldamWriter: ...
@@ -314,12 +317,14 @@ class DoldamFileSystem(StrictFileSystem):
         compression: str | None = None,
         **kwargs: Any,
     ) -> Any:
-        """Open a file to read (r), replace (w), create (x) or append (a). fsspec's cache options have no effect."""
+        """Open a file to read (r), change (r+), replace (w), create (x) or append (a). Cache options have no effect."""
         path = self._path(path)
         kind = mode.replace("b" if "b" in mode else "t", "", 1)
-        if kind not in ("r", "w", "x", "a"):
-            raise ValueError(f"invalid mode {mode!r}: expected r, w, x or a, and optionally b or t")
+        if kind not in ("r", "r+", "w", "x", "a"):
+            raise ValueError(f"invalid mode {mode!r}: expected r, r+, w, x or a, and optionally b or t")
         compression = get_compression(path, compression)
+        if kind == "r+" and compression is not None:
+            raise ValueError(f"{path}: a compressed file cannot be changed in place")
         raw = self._open(path, kind + "b", **{"autocommit": not self._is_deferring(), **kwargs})
         file: Any = raw
         try:
@@ -340,11 +345,11 @@ class DoldamFileSystem(StrictFileSystem):
     def _open(
         self, path: Path, mode: str = "rb", block_size: object = None, autocommit: bool = True, **kwargs: Any
     ) -> DoldamReader | DoldamWriter:
-        if _choice("mode", mode, "rb", "wb", "xb", "ab") == "rb":
+        if _choice("mode", mode, "rb", "r+b", "wb", "xb", "ab") == "rb":
             return DoldamReader(self, self._path(path))
         path = self._path(path)
         with transfer(path):
-            return DoldamWriter(
+            return (DoldamEditor if mode == "r+b" else DoldamWriter)(
                 self, path, mode, autocommit, self._replicas(kwargs), kwargs.get("_origin"), kwargs.get("_source_mode")
             )
 

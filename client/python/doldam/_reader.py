@@ -6,6 +6,8 @@ from __future__ import annotations
 import errno
 import io
 import operator
+import os
+import threading
 from collections.abc import Buffer
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +19,15 @@ if TYPE_CHECKING:
 
 # The extension clears a new `bytes` object while it holds the GIL, which takes too long above this size.
 _DIRECT_BYTES_MAX = 16 << 20
+
+
+class _Positions:
+    """Guards the positions of all readers. No I/O happens under its lock, so threads still read in parallel."""
+
+    lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=lambda: setattr(_Positions, "lock", threading.RLock()))
 
 
 class DoldamReader(io.RawIOBase):
@@ -67,6 +78,20 @@ class DoldamReader(io.RawIOBase):
         left = max(self.size - start, 0)
         return start, left if size is None or size < 0 else min(operator.index(size), left)
 
+    def _take(self, size: int | None) -> tuple[int, int]:
+        """Like `_span`, but moves the position past those bytes, so that no other thread reads them."""
+        with _Positions.lock:
+            start, count = self._span(size)
+            self._position = start + count
+        return start, count
+
+    def _move(self, expected: int, position: int) -> bool:
+        """Set the position, unless another thread has changed it."""
+        with _Positions.lock:
+            if is_unchanged := self._position == expected:
+                self._position = position
+        return is_unchanged
+
     def _fill(self, start: int, buffer: memoryview) -> None:
         # A traceback must not keep the view, which prevents resizing or closing its buffer.
         with buffer:
@@ -86,23 +111,25 @@ class DoldamReader(io.RawIOBase):
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
         if whence not in (io.SEEK_SET, io.SEEK_CUR, io.SEEK_END):
             raise ValueError(f"invalid whence {whence!r}: expected 0, 1 or 2")
-        position = (0, self.tell(), self.size)[whence] + operator.index(offset)
-        if position < 0:
-            raise OSError(errno.EINVAL, "cannot seek before the start of the file", self.path)
-        self._position = position
+        with _Positions.lock:
+            position = (0, self.tell(), self.size)[whence] + operator.index(offset)
+            if position < 0:
+                raise OSError(errno.EINVAL, "cannot seek before the start of the file", self.path)
+            self._position = position
         return position
 
     def read(self, size: int | None = -1, /) -> bytes:
-        start, count = self._span(size)
-        if count > _DIRECT_BYTES_MAX:
+        start, count = self._take(size)
+        try:
+            if count <= _DIRECT_BYTES_MAX:
+                return self._opened().read(start, count) if count else b""
             # As the only owner of these untouched pages, BytesIO lends and returns them without a copy.
             result = io.BytesIO(bytes(count))
             self._fill(start, result.getbuffer())
-            data = result.getvalue()
-        else:
-            data = self._opened().read(start, count) if count else b""
-        self._position = start + count
-        return data
+            return result.getvalue()
+        except BaseException:
+            self._move(start + count, start)
+            raise
 
     def read1(self, size: int = -1, /) -> bytes:
         return self.read(io.DEFAULT_BUFFER_SIZE if size < 0 else size)
@@ -114,24 +141,28 @@ class DoldamReader(io.RawIOBase):
         with memoryview(buffer) as view:
             if view.readonly:
                 raise TypeError("readinto() needs a writable buffer")
-            start, count = self._span(view.nbytes)
-            if count:
-                self._fill(start, view.cast("B")[:count])
-        self._position = start + count
+            start, count = self._take(view.nbytes)
+            try:
+                if count:
+                    self._fill(start, view.cast("B")[:count])
+            except BaseException:
+                self._move(start + count, start)
+                raise
         return count
 
     def readline(self, size: int | None = -1, /) -> bytes:
-        position, count = self._span(size)
-        end = position + count
-        parts = []
-        while position < end:
-            part = self._opened().read_line(position, end - position)
-            parts.append(part)
-            position += len(part)
-            if part.endswith(b"\n"):
-                break
-        self._position = position
-        return b"".join(parts)
+        while True:
+            start, count = self._span(size)
+            position, end = start, start + count
+            parts = []
+            while position < end:
+                part = self._opened().read_line(position, end - position)
+                parts.append(part)
+                position += len(part)
+                if part.endswith(b"\n"):
+                    break
+            if self._move(start, position):
+                return b"".join(parts)
 
     def write(self, data: object, /) -> int:
         raise io.UnsupportedOperation(f"{self.path} is not open for writing")

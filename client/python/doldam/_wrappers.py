@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
-_Buffering = io.TextIOWrapper | io.BufferedWriter
+_Buffering = io.TextIOWrapper | io.BufferedWriter | io.BufferedRandom
 # A constructor allocates few objects after its own.
 _RECENT_OBJECTS = 16
 # The youngest generation is larger only if the collector is disabled.

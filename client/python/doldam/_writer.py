@@ -7,12 +7,13 @@ collected. So `close()` checks why it was called before it completes a file. `_e
 # Without this, `inspect.signature` fails on the name that is imported only for type checking.
 from __future__ import annotations
 
+import contextlib
 import errno
 import io
 import os
 import sys
 import threading
-from collections.abc import Buffer
+from collections.abc import Buffer, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, BinaryIO, NoReturn
 
@@ -39,7 +40,9 @@ class DoldamWriter(io.RawIOBase):
     _writer: _native.Writer | None = None
     _failure: str | None = None
     _buffers: Buffers | None = None
-    _published_length: int | None = None
+    # It grows with each change. A new file is a change even if it is empty.
+    _progress = 0
+    _published_progress: int | None = None
     _is_complete = False
     _is_discarded = False
     _is_finalized = False
@@ -62,20 +65,25 @@ class DoldamWriter(io.RawIOBase):
         self._origin = origin or Origin()
         self._lock = threading.RLock()
         self._earlier_exception = sys.exception() if id(sys.exception()) == self._origin.exception_id else None
-        client = fs._client()
-        if mode == "ab":
-            self._writer = client.append(path, replication)
-        else:
-            self._writer = client.create(path, mode == "wb", replication, source_mode)
+        self._writer = self._start(fs._client(), replication, source_mode)
         self._outcome = Outcome(self, path, self._writer, self._origin)
         self._on_drop = _native.OnDrop(self._outcome.file_dropped)
-        self._length = self._writer.initial_length
+        self._initial_length = self._writer.initial_length
         self._is_writing = False
         if not autocommit:
             self._outcome.doubt = "it was never committed"
 
+    def _start(self, client: _native.Client, replication: int | None, source_mode: int | None) -> _native.Writer:
+        if self.mode == "ab":
+            return client.append(self.path, replication)
+        return client.create(self.path, self.mode == "wb", replication, source_mode)
+
+    def _put(self, writer: _native.Writer, data: bytes) -> None:
+        writer.write(data)
+        self._progress += len(data)
+
     def __repr__(self) -> str:
-        return f"<DoldamWriter {self.path!r}>"
+        return f"<{type(self).__name__} {self.path!r}>"
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"cannot pickle {self.path}, which is open for writing; pass its URL instead")
@@ -103,6 +111,14 @@ class DoldamWriter(io.RawIOBase):
         if self._is_writing:
             raise RuntimeError(f"{self.path}: reentrant call during write()")
 
+    @contextlib.contextmanager
+    def _exclusive(self) -> Iterator[_native.Writer]:
+        """Keep other threads out. One of them may close the file first, and a forked child must not wait for them."""
+        self._opened()
+        with self._lock:
+            self._check_idle()
+            yield self._opened()
+
     def _new_exception(self) -> BaseException | None:
         """Return the exception that is being handled, if it was raised after `open`."""
         error = sys.exception()
@@ -126,14 +142,14 @@ class DoldamWriter(io.RawIOBase):
             self._outcome.interrupted(error)
 
     def _is_all_published(self) -> bool:
-        if self._writer is None or self._published_length != self._length or not self._is_own():
+        if self._writer is None or self._published_progress != self._progress or not self._is_own():
             return False
         try:
             if self._buffers is not None:
                 self._buffers.flush_into(self)
         except OSError, ValueError:
             return False
-        return self._published_length == self._length
+        return self._published_progress == self._progress
 
     def _check_wrapper(self, wrapper: object) -> None:
         if is_collected_early(wrapper):
@@ -148,7 +164,7 @@ class DoldamWriter(io.RawIOBase):
         raise io.UnsupportedOperation(f"{self.path} is not open for reading")
 
     def tell(self) -> int:
-        return self._length
+        return self._initial_length + self._progress
 
     def write(self, data: Buffer, /) -> int:
         with memoryview(data) as view:
@@ -159,23 +175,23 @@ class DoldamWriter(io.RawIOBase):
             if (self._failure is not None or self._is_wrapper_finalizing) and self._ignores_writes():
                 return view.nbytes
             try:
-                writer = self._opened()
+                self._opened()
             except ValueError:
                 if self._is_complete and view.nbytes:
                     self._report_late_write()
                 raise
             with self._lock:
                 self._check_idle()
+                writer = self._opened()  # Another thread may have closed the file meanwhile.
                 try:
                     self._is_writing = True
                     if isinstance(data, bytes):
-                        writer.write(data)
+                        self._put(writer, data)
                     elif view.nbytes <= _PIECE_BYTES or not view.c_contiguous:
-                        writer.write(view.tobytes())
+                        self._put(writer, view.tobytes())
                     else:
                         for start in range(0, view.nbytes, _PIECE_BYTES):
-                            writer.write(view.cast("B")[start : start + _PIECE_BYTES].tobytes())
-                    self._length += view.nbytes
+                            self._put(writer, view.cast("B")[start : start + _PIECE_BYTES].tobytes())
                 except BaseException as error:
                     self._abort(f"write() failed with {error!r}")
                     raise
@@ -205,11 +221,9 @@ class DoldamWriter(io.RawIOBase):
         self._publish(sync=True)
 
     def _publish(self, sync: bool) -> None:
-        writer = self._opened()
-        with self._lock:
-            self._check_idle()
+        with self._exclusive() as writer:
             writer.publish(sync)
-            self._published_length = self._length
+            self._published_progress = self._progress
 
     def close(self) -> None:
         """Complete the file, or leave that to its transaction.

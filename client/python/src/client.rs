@@ -193,6 +193,13 @@ impl Client {
         Writer::new(py, client, wait(py, file.open())?)
     }
 
+    fn edit(&self, py: Python<'_>, path: &str) -> PyResult<Writer> {
+        let client = self.0.get()?;
+        // Python changes the environment while it holds the GIL, and the options read it.
+        let options = client.edit(path);
+        Ok(Writer::of_editor(client, path, wait(py, options.open())?))
+    }
+
     /// Creates the file if it is missing.
     fn append(&self, py: Python<'_>, path: &str, replication: Option<u32>) -> PyResult<Writer> {
         let client = self.0.get()?;

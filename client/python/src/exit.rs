@@ -69,6 +69,9 @@ impl Ledger {
     async fn close(mut self, is_success: bool) -> bool {
         let mut aborts = Vec::new();
         for Unsettled { write, is_whole } in std::mem::take(&mut self.unsettled).into_values() {
+            if write.is_unchanged() {
+                continue;
+            }
             if !(is_success && is_whole) {
                 let ending = if is_success { "ended" } else { "failed" };
                 self.lose(&write.path, &format!("the program {ending} before it closed the file"));

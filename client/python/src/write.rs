@@ -6,61 +6,100 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use doldam_client::{Client, ClientError, FileWriter};
+use doldam_client::{Client, ClientError, FileEditor, FileWriter};
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use doldam_runtime::tasks::with_causes;
-use tokio::sync::Mutex;
+use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
 
 /// How long an abort may delay the exception that caused it. It then continues in the background.
 const ABORT_WAIT: Duration = Duration::from_secs(2);
 const ENDED: ClientError = ClientError::Stopped { operation: "write" };
+const UNCLOSED: &str =
+    "it was never closed, and only close() replaces an existing file; use `with`";
 
 pub(crate) struct Write {
     pub(crate) path: String,
     client: Client,
-    open: Mutex<Option<Box<Open>>>,
+    file: Mutex<Option<File>>,
+}
+
+enum File {
+    Streamed(Box<Open>),
+    Edited(Box<FileEditor>),
 }
 
 impl Write {
     pub(crate) fn new(client: Client, file: FileWriter, share: Share) -> Self {
         let path = file.path().to_string();
-        Self { path, client, open: Mutex::new(Some(Box::new(Open { file, share }))) }
+        Self {
+            path,
+            client,
+            file: Mutex::new(Some(File::Streamed(Box::new(Open { file, share })))),
+        }
+    }
+
+    pub(crate) fn of_editor(client: Client, path: &str, file: FileEditor) -> Self {
+        Self { path: path.to_owned(), client, file: Mutex::new(Some(File::Edited(Box::new(file)))) }
+    }
+
+    pub(crate) async fn editor(&self) -> Result<MappedMutexGuard<'_, FileEditor>, ClientError> {
+        let editor = MutexGuard::try_map(self.file.lock().await, |file| match file {
+            Some(File::Edited(editor)) => Some(&mut **editor),
+            Some(File::Streamed(_)) | None => None,
+        });
+        editor.map_err(|_| ENDED)
     }
 
     pub(crate) async fn write(&self, bytes: &[u8]) -> Result<(), ClientError> {
-        let mut slot = self.open.lock().await;
+        let mut slot = self.file.lock().await;
         // An interruption drops the file, so it cannot be completed with only some of these bytes.
-        let mut open = slot.take().ok_or(ENDED)?;
+        let Some(File::Streamed(mut open)) = slot.take() else { return Err(ENDED) };
         open.write(bytes).await?;
-        *slot = Some(open);
+        *slot = Some(File::Streamed(open));
         Ok(())
     }
 
     pub(crate) async fn publish(&self, sync: bool) -> Result<(), ClientError> {
-        let mut slot = self.open.lock().await;
-        let file = &mut slot.as_mut().ok_or(ENDED)?.file;
-        if sync { file.sync().await } else { file.flush().await }
+        match self.file.lock().await.as_mut().ok_or(ENDED)? {
+            File::Streamed(open) if sync => open.file.sync().await,
+            File::Streamed(open) => open.file.flush().await,
+            File::Edited(editor) => editor.commit().await.map(drop),
+        }
     }
 
     pub(crate) async fn release_memory(&self) -> Result<(), ClientError> {
-        self.open.lock().await.as_mut().ok_or(ENDED)?.release_memory().await
+        match self.file.lock().await.as_mut().ok_or(ENDED)? {
+            File::Streamed(open) => open.release_memory().await,
+            File::Edited(_) => Ok(()),
+        }
     }
 
     pub(crate) async fn complete(&self) -> Result<(), ClientError> {
-        let open = self.open.lock().await.take().ok_or(ENDED)?;
-        open.file.close().await.map(drop)
+        let file = self.file.lock().await.take();
+        match file.ok_or(ENDED)? {
+            File::Streamed(open) => open.file.close().await.map(drop),
+            File::Edited(mut editor) => editor.commit().await.map(drop),
+        }
+    }
+
+    /// Returns whether it is an edit that has nothing to save.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        let is_it = |file: &File| matches!(file, File::Edited(editor) if !editor.has_changes());
+        self.file.try_lock().is_ok_and(|slot| slot.as_ref().is_some_and(is_it))
     }
 
     /// Completes a file that the program has not closed, unless that would replace another. Otherwise returns why not.
     pub(crate) async fn complete_unclosed(&self) -> Result<(), String> {
-        let open = self.open.try_lock().ok().and_then(|mut slot| slot.take());
-        let open = open.ok_or("its write was interrupted")?;
+        let file = self.file.try_lock().ok().and_then(|mut slot| slot.take());
+        let open = match file.ok_or("its write was interrupted")? {
+            File::Streamed(open) => open,
+            File::Edited(editor) if editor.has_changes() => return Err(UNCLOSED.into()),
+            File::Edited(_) => return Ok(()),
+        };
         let failed = |error| format!("saving it failed: {}", with_causes(&error));
         let reason = match self.client.stat(&self.path).await {
             // An appended or published file is already at its path.
-            Ok(status) if status.inode != open.file.inode() => {
-                "it was never closed, and only close() replaces an existing file; use `with`".into()
-            }
+            Ok(status) if status.inode != open.file.inode() => UNCLOSED.into(),
             Err(error) if !error.is_not_found() => failed(error),
             _ => return open.file.close().await.map(drop).map_err(failed),
         };
@@ -69,7 +108,12 @@ impl Write {
     }
 
     pub(crate) async fn abort(&self) {
-        let abort = async { self.open.lock().await.take().ok_or(ENDED)?.file.abandon().await };
+        let abort = async {
+            let file = self.file.lock().await.take();
+            if let Some(File::Streamed(open)) = file {
+                _ = open.file.abandon().await;
+            }
+        };
         _ = tokio::time::timeout(ABORT_WAIT, abort).await; // At worst, the write ends with its lease.
     }
 }

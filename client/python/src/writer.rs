@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use doldam_client::{Client, FileWriter};
+use doldam_client::{Client, FileEditor, FileWriter};
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 
 use crate::exit::Ledger;
 use crate::process::{Local, Process, wait, wait_if_needed};
@@ -11,6 +12,8 @@ use crate::write::{Share, Write};
 
 /// The largest write that is copied with the GIL.
 const SMALL_BYTES_MAX: usize = 64 << 10;
+/// The number of bytes that are staged at a time.
+const PIECE_BYTES: usize = 1 << 20;
 
 /// The write stays in the [`Ledger`] until it is completed or settled.
 #[pyclass(frozen, module = "doldam._native")]
@@ -26,9 +29,18 @@ impl Writer {
         let process = Process::current();
         let share = Share::new(&process.retained_bytes, process.limits(py)?.retained_bytes);
         let initial_length = file.length();
-        let write = Arc::new(Write::new(client.clone(), file, share));
+        Ok(Self::register(Write::new(client.clone(), file, share), initial_length))
+    }
+
+    pub(crate) fn of_editor(client: &Client, path: &str, file: FileEditor) -> Self {
+        let initial_length = file.length();
+        Self::register(Write::of_editor(client.clone(), path, file), initial_length)
+    }
+
+    fn register(write: Write, initial_length: u64) -> Self {
+        let write = Arc::new(write);
         let id = Ledger::with(|ledger| ledger.add(Arc::clone(&write)));
-        Ok(Self { write: Local::new(write), id, initial_length })
+        Self { write: Local::new(write), id, initial_length }
     }
 }
 
@@ -37,6 +49,33 @@ impl Writer {
     fn write(&self, py: Python<'_>, bytes: &[u8]) -> PyResult<()> {
         let write = self.write.get()?.write(bytes);
         if bytes.len() <= SMALL_BYTES_MAX { wait_if_needed(py, write) } else { wait(py, write) }
+    }
+
+    fn read_at<'py>(
+        &self,
+        py: Python<'py>,
+        offset: u64,
+        length: usize,
+    ) -> PyResult<Bound<'py, PyBytes>> {
+        let write = self.write.get()?;
+        let read = wait(py, async { write.editor().await?.read_at(offset, length).await })?;
+        Ok(PyBytes::new(py, &read))
+    }
+
+    fn write_at(&self, py: Python<'_>, offset: u64, bytes: &[u8]) -> PyResult<()> {
+        let write = self.write.get()?;
+        wait(py, async {
+            let mut editor = write.editor().await?;
+            for (piece, at) in bytes.chunks(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
+                editor.write_at(at, piece.to_vec()).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn set_length(&self, py: Python<'_>, length: u64) -> PyResult<()> {
+        let write = self.write.get()?;
+        wait(py, async { write.editor().await?.set_length(length) })
     }
 
     fn publish(&self, py: Python<'_>, sync: bool) -> PyResult<()> {

@@ -10,6 +10,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire::block_request::Operation;
 use doldam_proto::wire::{self, block_response::Kind};
 
+use super::patch::{Patched, try_patch};
 use super::{StreamFailure, Streams, retry_while_busy};
 use crate::engine::write_pipeline::BUSY_TIMEOUT;
 use crate::write::driver::OpenWrite;
@@ -22,16 +23,29 @@ pub(crate) struct NewBlock {
     pub(crate) index: u32,
 }
 
-/// Asks `node` to build `block` from `pieces` of existing blocks. Returns the commit (the block's length, hash and
-/// locations) to send to the namenode.
+/// How a block is built.
+#[derive(Clone, Copy)]
+pub(crate) enum Recipe<'a> {
+    /// From these pieces of existing blocks.
+    Pieces(&'a [BlockPiece]),
+    Patch(Patched<'a>),
+}
+
+/// Asks `node` to build `block`. Returns the commit (the block's length, hash and locations) to send to the namenode.
 pub(crate) async fn compose_block(
     streams: &Streams,
     write: &OpenWrite,
     node: &NodeAddress,
     block: NewBlock,
-    pieces: &[BlockPiece],
+    recipe: Recipe<'_>,
 ) -> Result<BlockCommit, StreamFailure> {
-    retry_while_busy(BUSY_TIMEOUT, || try_compose(streams, write, node, block, pieces)).await
+    let attempt = || async move {
+        match recipe {
+            Recipe::Pieces(pieces) => try_compose(streams, write, node, block, pieces).await,
+            Recipe::Patch(patched) => try_patch(streams, write, node, block, patched).await,
+        }
+    };
+    retry_while_busy(BUSY_TIMEOUT, attempt).await
 }
 
 async fn try_compose(
@@ -70,7 +84,7 @@ async fn try_compose(
     if let Some(Operation::Compose(wire::ComposeBlock { pieces: Some(pieces), .. })) =
         &mut request.operation
     {
-        add_tokens(streams, pieces).await?;
+        add_tokens(streams, &mut pieces.pieces).await?;
     }
     let (mut connection, mut response) = streams
         .pool
@@ -84,8 +98,8 @@ async fn try_compose(
             Some(Kind::Progress(progress)) if progress.received >= due => {
                 if let Some((then_due, pieces)) = next() {
                     due = then_due;
-                    let mut pieces = pieces.into();
-                    add_tokens(streams, &mut pieces).await?;
+                    let mut pieces = wire::BlockPieces::from(pieces);
+                    add_tokens(streams, &mut pieces.pieces).await?;
                     connection.send_message(&pieces).await?;
                 }
             }
@@ -103,11 +117,11 @@ async fn try_compose(
     }
 }
 
-async fn add_tokens(
+pub(super) async fn add_tokens(
     streams: &Streams,
-    pieces: &mut wire::BlockPieces,
+    pieces: &mut [wire::BlockPiece],
 ) -> Result<(), StreamFailure> {
-    for piece in &mut pieces.pieces {
+    for piece in pieces {
         if let Some(source) = &mut piece.source {
             source.token = streams.token(BlockId(source.block_id), None).await?;
         }
@@ -115,7 +129,7 @@ async fn add_tokens(
     Ok(())
 }
 
-fn commit_of(
+pub(super) fn commit_of(
     done: &wire::WriteDone,
     node: &NodeAddress,
     block: NewBlock,

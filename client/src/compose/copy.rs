@@ -14,11 +14,12 @@ use tokio::sync::Mutex;
 use tracing::Instrument;
 
 use crate::Progress;
-use crate::client::Inner;
+use crate::client::{Client, Inner};
 use crate::compose::{ComposedBlocks, Planner, make_blocks};
 use crate::error::ClientError;
 use crate::metadata::FirstBlock;
 use crate::read::open_file::OpenFile;
+use crate::read::reader::FileReader;
 use crate::write::create::{NewFile, WriteOptions, check_options};
 use crate::write::driver::OpenWrite;
 use crate::write::put::check_parallel;
@@ -86,6 +87,31 @@ pub(crate) fn copy(
     Box::pin(async move {
         check_parallel(options.parallel)?;
         let file = OpenFile::open(inner, source).await?;
+        copy_opened(inner, file, target, options, keeps_replaced).await
+    })
+}
+
+impl Client {
+    /// For the mount: like [`copy`](Self::copy), but of the file as `source` has opened it.
+    #[doc(hidden)]
+    pub async fn copy_opened(
+        &self,
+        source: &FileReader,
+        target: &FsPath,
+        options: CopyOptions,
+    ) -> Result<WriteReport, ClientError> {
+        copy_opened(self.inner(), source.file(), target.clone(), options, true).await
+    }
+}
+
+fn copy_opened(
+    inner: &Arc<Inner>,
+    file: Arc<OpenFile>,
+    target: FsPath,
+    options: CopyOptions,
+    keeps_replaced: bool,
+) -> BoxFuture<'_, Result<WriteReport, ClientError>> {
+    Box::pin(async move {
         let status = &file.status;
         let create = WriteOptions {
             replication: options.replication.or(Some(status.replication)),

@@ -118,6 +118,9 @@ methods! {
         ALLOCATE_BLOCK = AllocateBlock(AllocateBlockRequest) -> AllocateBlockResponse;
         COMMIT_BLOCKS = CommitBlocks(CommitBlocksRequest) -> CommitBlocksResponse;
         COMPLETE = Complete(CompleteRequest) -> CompleteResponse;
+        BEGIN_PATCH = BeginPatch(BeginPatchRequest) -> BeginPatchResponse;
+        SET_LOCKS = SetLocks(SetLocksRequest) -> SetLocksResponse;
+        TEST_LOCK = TestLock(TestLockRequest) -> TestLockResponse;
         CONCAT = Concat(ConcatRequest) -> ConcatResponse;
         RECOVER_BLOCK = RecoverBlock(RecoverBlockRequest) -> RecoverBlockResponse;
         FLUSH = Flush(FlushRequest) -> FlushResponse;

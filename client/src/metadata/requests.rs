@@ -23,13 +23,20 @@ struct State {
     next: u64,
     waiting: BTreeSet<u64>,
     ignores_quotas: bool,
+    fence: Option<Box<wire::LockFence>>,
 }
 
 impl RequestIds {
     pub(super) fn new(random: Arc<dyn Random>) -> Self {
         let (client, process) = (ClientId(random.next_id()), std::process::id());
-        let state =
-            State { client, process, next: 1, waiting: BTreeSet::new(), ignores_quotas: false };
+        let state = State {
+            client,
+            process,
+            next: 1,
+            waiting: BTreeSet::new(),
+            ignores_quotas: false,
+            fence: None,
+        };
         Self { random, state: Mutex::new(state) }
     }
 
@@ -40,6 +47,10 @@ impl RequestIds {
 
     pub(super) fn ignore_quotas(&self) {
         self.state().ignores_quotas = true;
+    }
+
+    pub(super) fn set_fence(&self, fence: Option<wire::LockFence>) {
+        self.state.lock().fence = fence.map(Box::new);
     }
 
     /// Issues a new request id. The request counts as pending until the guard is dropped.
@@ -55,6 +66,7 @@ impl RequestIds {
             sequence,
             answered_below,
             ignores_quotas: state.ignores_quotas,
+            fence: state.fence.clone(),
         }
     }
 
@@ -84,6 +96,7 @@ pub(super) struct RequestGuard<'a> {
     sequence: u64,
     answered_below: u64,
     ignores_quotas: bool,
+    fence: Option<Box<wire::LockFence>>,
 }
 
 impl RequestGuard<'_> {
@@ -96,6 +109,7 @@ impl RequestGuard<'_> {
             sequence: self.sequence,
             answered_below: self.answered_below,
             ignores_quotas: self.ignores_quotas,
+            fence: self.fence.clone(),
         })
     }
 }

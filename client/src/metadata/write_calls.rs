@@ -1,9 +1,9 @@
-//! The namenode calls that continue a write: pipeline recovery, flush, append and concat.
+//! The namenode calls that continue a write: pipeline recovery, flush, append, concat and patch.
 
 use doldam_proto::block::{AllocatedBlock, BlockBytes, BlockCommit, LocatedBlock};
 use doldam_proto::digest::FileDigest;
 use doldam_proto::file::{Durability, FileStatus};
-use doldam_proto::id::{InodeId, NodeId};
+use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire;
 use doldam_runtime::telemetry::TraceId;
@@ -136,6 +136,35 @@ impl Metadata {
         };
         let answer = change!(self.CONCAT("concat", self.timeouts(), trace, request)).await?;
         Ok((status(answer.status)?, answer.under_replicated_blocks))
+    }
+
+    /// Starts the write of a patch. With `near`, it may also return the block at that index, near that old block.
+    pub(crate) async fn begin_patch(
+        &self,
+        path: &FsPath,
+        file: wire::PatchedFile,
+        near: Option<(u32, BlockId)>,
+        trace: &TraceId,
+    ) -> Result<(InodeId, Option<AllocatedBlock>), ClientError> {
+        let guard = self.requests.begin();
+        let (first_index, near_block_id) = near.map_or((0, 0), |(index, block)| (index, block.0));
+        let request = wire::BeginPatchRequest {
+            request: guard.id(),
+            path: path.to_string(),
+            holder: self.holder().to_owned(),
+            client_host: self.client_host(),
+            file: Some(file),
+            first_index,
+            near_block_id,
+        };
+        let answer = change!(self.BEGIN_PATCH("patch", self.timeouts(), trace, request)).await?;
+        self.external.learn(answer.first.iter().flat_map(|block| &block.targets));
+        self.learn_tokens(answer.first.iter().map(|block| &block.token));
+        let first = answer.first.map(AllocatedBlock::try_from).transpose()?;
+        if first.as_ref().is_some_and(|first| near.is_none() || first.index != first_index) {
+            return Err(bad_answer("another block of a patch than was requested"));
+        }
+        Ok((InodeId(answer.inode_id), first))
     }
 
     /// Makes a change for the S3 gateway.

@@ -26,6 +26,8 @@ use crate::read::tracked;
 
 /// The number of block locations that are fetched in one namenode call.
 const PAGE_BLOCKS: u32 = 256;
+/// The first page of a file that is opened again. That mostly follows a small change, and precedes another.
+const REOPENED_PAGE_BLOCKS: u32 = 2;
 /// The maximum number of cached block locations. The cache is cleared when it would exceed this.
 const KEPT_BLOCKS_MAX: usize = 4 * PAGE_BLOCKS as usize;
 
@@ -59,8 +61,8 @@ pub(crate) struct OpenFile {
     /// Whether any block's locations were fetched after an append. That block's length and hash then cover more bytes
     /// than it had when the file was opened.
     grown: AtomicBool,
-    /// Held while block locations are fetched, so that concurrent readers do not fetch the same page.
-    fetching: tokio::sync::Mutex<()>,
+    /// The size of the next page. It is held during a fetch, so that concurrent readers do not fetch the same page.
+    fetching: tokio::sync::Mutex<u32>,
     seen: Mutex<Verification>,
 }
 
@@ -82,7 +84,8 @@ impl OpenFile {
         inode: Option<InodeId>,
     ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
         let expected_inode_id = inode.map_or(0, |inode| inode.0);
-        let request = LocateRequest { expected_inode_id, ..Default::default() };
+        let max_blocks = inode.map_or(0, |_| REOPENED_PAGE_BLOCKS);
+        let request = LocateRequest { expected_inode_id, max_blocks, ..Default::default() };
         Box::pin(async move { Ok(Self::open_with(inner, path, request, 0, true).await?.0) })
     }
 
@@ -131,7 +134,8 @@ impl OpenFile {
     ) -> Result<Opened, ClientError> {
         let (trace, is_part) = (inner.metadata.new_trace(), request.of_part);
         let is_held = request.hold;
-        let request = LocateRequest { max_blocks: PAGE_BLOCKS, with_pieces: true, ..request };
+        let max_blocks = if request.max_blocks == 0 { PAGE_BLOCKS } else { request.max_blocks };
+        let request = LocateRequest { max_blocks, with_pieces: true, ..request };
         let Located { status, blocks, pieces, cuts, object } =
             tracked::locate(inner, &path, request, is_tracked, &trace).await?;
         if status.is_dir() {
@@ -149,7 +153,7 @@ impl OpenFile {
             is_held,
             blocks: Mutex::new(BTreeMap::new()),
             grown: AtomicBool::new(false),
-            fetching: tokio::sync::Mutex::new(()),
+            fetching: tokio::sync::Mutex::new(max_blocks),
             seen: Mutex::new(Verification::default()),
         };
         file.keep(blocks, pieces)?;
@@ -187,11 +191,13 @@ impl OpenFile {
         if let Some(block) = self.blocks.lock().get(&index) {
             return Ok(block.clone());
         }
-        let _fetching = self.fetching.lock().await;
+        let mut page = self.fetching.lock().await;
         if let Some(block) = self.blocks.lock().get(&index) {
             return Ok(block.clone());
         }
-        self.fetch(index, PAGE_BLOCKS).await
+        let max_blocks = *page;
+        *page = PAGE_BLOCKS.min(4 * max_blocks);
+        self.fetch(index, max_blocks).await
     }
 
     /// Fetches the current locations of the block at `index` from the namenode.

@@ -10,6 +10,7 @@ use std::path::Path;
 use doldam_runtime::disk::{DiskFile, OpenMode};
 
 use super::StoreError;
+use super::read::layered_file::LayeredFile;
 use super::read::memory_file::MemoryFile;
 use super::volume::Volume;
 use super::write::partial::create_replacing;
@@ -31,6 +32,11 @@ impl ReplicaData {
     /// Wraps the read-only bytes of a replica that has no data file.
     pub(crate) fn in_memory(bytes: Vec<u8>) -> Self {
         Self(Box::new(MemoryFile(bytes)))
+    }
+
+    /// Returns the read-only bytes of a block of `length` bytes, whose groups are in these `slots` of this file.
+    pub(crate) fn layered(self, slots: Vec<u32>, length: u64) -> Self {
+        Self(Box::new(LayeredFile { file: self.0, slots, length }))
     }
 
     /// Reads `range` into a new buffer. An error names `path`.

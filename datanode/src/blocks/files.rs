@@ -17,7 +17,7 @@ use tracing::warn;
 use super::StoreError;
 use super::data::ReplicaData;
 use super::format::layout::{FileKind, ReplicaName};
-use super::format::sidecar::Sidecar;
+use super::format::sidecar::{Sidecar, sidecar_bytes};
 use super::read::open_replica::OpenReplica;
 use super::volume::Volume;
 use super::write::partial::{create_replacing, remove_unfinished};
@@ -40,11 +40,19 @@ pub(crate) struct ReplicaFiles {
     quarantining: Mutex<()>,
     /// Held while a large file is deleted, so that such deletions run one at a time.
     removing: Mutex<()>,
+    extending: Mutex<()>,
 }
 
 impl ReplicaFiles {
     pub(super) fn new(volume: Arc<Volume>) -> Self {
-        Self { volume, quarantining: Mutex::default(), removing: Mutex::default() }
+        let [quarantining, removing, extending] = Default::default();
+        Self { volume, quarantining, removing, extending }
+    }
+
+    /// Takes the lock under which the end of a replica's data file is claimed or cut; see
+    /// [`layer`](super::write::layer). Take it before that of the replica map.
+    pub(super) fn extending(&self) -> MutexGuard<'_, ()> {
+        self.extending.lock()
     }
 
     /// Takes the lock that must be held while a replica moves into or out of the quarantine. Take it before that of the
@@ -66,15 +74,7 @@ impl ReplicaFiles {
     ) -> Result<OpenReplica, StoreError> {
         let name = ReplicaName::whole(key, replica.length);
         let path = |kind| self.path(place, &name, kind);
-        let data_path = path(FileKind::Data);
-        let data = ReplicaData::open(&self.volume, &data_path, OpenMode::Read)
-            .map_err(StoreError::disk(&data_path, "opening a block"))?;
-        let found = data.len().map_err(StoreError::disk(&data_path, "opening a block"))?;
-        // The data file may be longer than the replica, because an append continues in the same file.
-        if found < replica.length {
-            let what = format!("its data file has {found} bytes instead of {}", replica.length);
-            return Err(StoreError::Damaged { key, what });
-        }
+        // The sidecar comes first, because a rewrite replaces it last.
         // A deferred sync may be renaming the sidecar concurrently, so try its final name too.
         let open = |kind| Sidecar::open(self.volume.disk(), &path(kind), key, replica.length);
         let sidecar = match open(FileKind::side_of(replica.state)) {
@@ -85,7 +85,23 @@ impl ReplicaFiles {
                 open(FileKind::Side)
             }
             opened => opened,
-        }?;
+        };
+        let data_path = path(FileKind::Data);
+        let mut data = ReplicaData::open(&self.volume, &data_path, OpenMode::Read)
+            .map_err(StoreError::disk(&data_path, "opening a block"))?;
+        let found = data.len().map_err(StoreError::disk(&data_path, "opening a block"))?;
+        // The data file may be longer than the replica, because an append continues in the same file.
+        if found < replica.length {
+            let what = format!("its data file has {found} bytes instead of {}", replica.length);
+            return Err(StoreError::Damaged { key, what });
+        }
+        let sidecar = sidecar?;
+        // A file of exactly the block's length is plain, even if its new sidecar is not in place yet.
+        if found > replica.length
+            && let Some(slots) = sidecar.slots()?
+        {
+            data = data.layered(slots, replica.length);
+        }
         let Replica { length, volume, .. } = replica;
         Ok(OpenReplica { key, length, data, data_path, volume, sidecar })
     }
@@ -134,11 +150,15 @@ impl ReplicaFiles {
         Ok(self.volume.disk().file_bytes(&path)? > Some(length))
     }
 
-    /// Truncates the data file to the replica's `length`, unless it has another name.
+    /// Truncates the data file to the replica's `length`, unless it has another name or is layered.
     pub(super) fn cut_tail(&self, key: ReplicaKey, length: u64) -> io::Result<()> {
         let volume = &self.volume;
-        let path = self.path(Place::Blocks, &ReplicaName::whole(key, length), FileKind::Data);
-        let file = ReplicaData::open(volume, &path, OpenMode::Write)?;
+        let path = |kind| self.path(Place::Blocks, &ReplicaName::whole(key, length), kind);
+        if volume.disk().file_bytes(&path(FileKind::Side))? != Some(sidecar_bytes(length)) {
+            return Ok(());
+        }
+        let file = ReplicaData::open(volume, &path(FileKind::Data), OpenMode::Write)?;
+        let _extending = self.extending();
         // Another name may be an open block, a newer generation, or a clone of that generation under another block id.
         if file.is_shared()? || file.len()? <= length {
             return Ok(());

@@ -5,6 +5,7 @@ mod compaction;
 pub(crate) mod quarantine;
 mod relocate;
 mod removal;
+mod rewrite;
 pub(crate) mod sweep;
 mod trim;
 pub(crate) mod withdrawal;

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use super::directories::KnownDirectories;
 use super::format::layout::{FileKind, Layout, ReplicaName};
-use super::format::sidecar::sidecar_bytes;
+use super::format::sidecar::{layered_sidecar_bytes, sidecar_bytes};
 use super::format::version_file::DirectoryIdentity;
 use super::migrate::old_log;
 use super::pack::load::Loader;
@@ -38,7 +38,7 @@ pub(crate) struct Scan {
     pub(crate) damage: Vec<(ReplicaKey, String)>,
     /// Open blocks that their writers did not finish.
     pub(crate) open: Vec<FoundOpen>,
-    /// The replicas whose data files have bytes of an append after their end.
+    /// The replicas whose data files have bytes of an append or of a layer after their end.
     pub(crate) oversized: Vec<ReplicaKey>,
     /// The number of incomplete or already deleted blocks whose leftover files were removed.
     pub(crate) removed: u64,
@@ -46,15 +46,15 @@ pub(crate) struct Scan {
     pub(crate) unknown: Vec<PathBuf>,
     /// The hashes files that are not yet assigned to an open block.
     hashes: BTreeSet<ReplicaKey>,
-    /// The first replica of each linked data file, by the file's id and the replica's length.
-    linked: BTreeMap<(u64, u64), ReplicaKey>,
+    /// The first replica of each linked data file, by the file's id.
+    linked: BTreeMap<u64, ReplicaKey>,
 }
 
 impl Scan {
     fn add(&mut self, key: ReplicaKey, replica: Replica, data: Option<&Entry>) {
         self.replicas.insert(key, replica);
         if let Some(link_id) = data.and_then(|data| data.link_id) {
-            let first = *self.linked.entry((link_id, replica.length)).or_insert(key);
+            let first = *self.linked.entry(link_id).or_insert(key);
             self.shared.extend((first != key).then_some((first, key)));
         }
     }
@@ -385,10 +385,11 @@ fn settle_published(storage: &Storage, key: ReplicaKey, files: &Files, scan: &mu
     };
     let length = data.name.length.unwrap_or_default();
     let expected = sidecar_bytes(length);
+    let is_layered = side.bytes == layered_sidecar_bytes(length);
     // The data file may be longer than the replica, because an append continues in the same file.
     let damage = if data.bytes < length {
         Some(format!("its data file has {} bytes instead of {length}", data.bytes))
-    } else if side.name.length != data.name.length || side.bytes != expected {
+    } else if side.name.length != data.name.length || (side.bytes != expected && !is_layered) {
         Some(format!("its sidecar has {} bytes instead of {expected}", side.bytes))
     } else {
         None
@@ -396,7 +397,7 @@ fn settle_published(storage: &Storage, key: ReplicaKey, files: &Files, scan: &mu
     if damage.is_some() {
         return settle_bad(storage, key, files, [Place::Blocks, Place::Quarantine], damage, scan);
     }
-    if data.bytes > length {
+    if data.bytes > length || is_layered {
         scan.oversized.push(key);
     }
     let state = match side.kind {

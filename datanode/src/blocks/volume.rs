@@ -27,7 +27,9 @@ use self::pacing::DiskPacer;
 use self::service::Service;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
-use super::format::version_file::{DirectoryIdentity, VERSION_FILE_BYTES, VersionFileError};
+use super::format::version_file::{
+    DirectoryIdentity, PACKS_VERSION, VERSION_FILE_BYTES, VersionFileError,
+};
 use super::{StoreError, is_directory_failure};
 use crate::engine::replica::VolumeIndex;
 use crate::engine::scrub_plan::ScrubPosition;
@@ -122,6 +124,8 @@ pub(crate) struct Volume {
     file_system_id: Option<u64>,
     /// Space that writers have reserved but not written yet.
     writers_reserved_bytes: Mutex<u64>,
+    /// The layout version that is known to be durable. It is locked while the version is raised.
+    pub(super) layout_version: Mutex<u16>,
     writers: AtomicU64,
     recent_publish: SyncLatency,
     /// The position of this directory's block scanner.
@@ -211,6 +215,7 @@ impl Volume {
             reserve_bytes,
             file_system_id: None,
             writers_reserved_bytes: Mutex::new(0),
+            layout_version: Mutex::new(0),
             writers: AtomicU64::new(0),
             recent_publish: SyncLatency::default(),
             scrub: Mutex::default(),
@@ -247,7 +252,7 @@ impl Volume {
             self.disk.sync_dir(&directory).map_err(DirectoryError::io("syncing the directory"))?;
         }
         let written = self.disk.file_bytes(&self.layout.packs()).and_then(|packs| {
-            let version = identity.encode(packs.is_some());
+            let version = identity.encode(if packs.is_some() { PACKS_VERSION } else { 1 });
             write_file_durably(&*self.disk, &self.layout.version_file(), &version)
         });
         written.map_err(DirectoryError::io("writing the VERSION file"))

@@ -28,6 +28,8 @@ pub(crate) struct Inventory {
     /// The number of replicas in each data directory, and their total length.
     stored: BTreeMap<VolumeIndex, (u64, u64)>,
     shared: SharedFiles,
+    /// The replicas whose data files may have unused slots, and whether each was already there at the last search.
+    extended: BTreeMap<ReplicaKey, bool>,
     quarantined: u64,
     /// Replicas that are not corrupt, but are excluded from block reports because their data directory failed.
     withdrawn: BTreeSet<ReplicaKey>,
@@ -42,6 +44,7 @@ impl Inventory {
             root: Fingerprint::default(),
             stored: BTreeMap::new(),
             shared: SharedFiles::default(),
+            extended: BTreeMap::new(),
             quarantined: 0,
             withdrawn: BTreeSet::new(),
         }
@@ -64,7 +67,8 @@ impl Inventory {
         let replica = self.replicas.remove(&key)?;
         self.remove_from_fingerprints(key, &replica);
         self.withdrawn.remove(&key);
-        self.shared.leave(key, &replica);
+        self.shared.leave(key, replica.volume);
+        self.extended.remove(&key);
         if let Some((count, bytes)) = self.stored.get_mut(&replica.volume) {
             *count -= 1;
             *bytes -= replica.length;
@@ -74,14 +78,39 @@ impl Inventory {
     }
 
     /// Records that the data file of `link` is a hard link to that of `original`. Does nothing unless both replicas are
-    /// still in `volume`, and have the same length.
+    /// still in `volume`.
     pub(crate) fn share(&mut self, volume: VolumeIndex, original: ReplicaKey, link: ReplicaKey) {
         let in_files = |key| self.get(key).filter(|held| held.location() == (volume, None));
-        if let (Some(first), Some(second)) = (in_files(original), in_files(link))
-            && first.length == second.length
-        {
-            self.shared.join(original, link, &second);
+        if let (Some(first), Some(second)) = (in_files(original), in_files(link)) {
+            self.shared.join(volume, (original, first.length), (link, second.length));
         }
+    }
+
+    /// Records that layers have made the data file of `key` longer than the replica.
+    pub(crate) fn note_extended(&mut self, key: ReplicaKey) {
+        if self.replicas.contains_key(&key) {
+            self.extended.insert(key, false);
+        }
+    }
+
+    /// Records that the data file of `key` has no unused slots.
+    pub(crate) fn note_flat(&mut self, key: ReplicaKey) {
+        self.extended.remove(&key);
+    }
+
+    /// Returns the extended replicas in `volume` that share their file with no other, and got no layer since the last
+    /// call.
+    pub(crate) fn idle_extended(&mut self, volume: VolumeIndex) -> Vec<ReplicaKey> {
+        let mut idle = Vec::new();
+        for (key, was_there) in &mut self.extended {
+            if self.replicas.get(key).is_some_and(|held| held.volume == volume)
+                && std::mem::replace(was_there, true)
+                && !self.shared.contains(*key)
+            {
+                idle.push(*key);
+            }
+        }
+        idle
     }
 
     /// Returns the replicas that share their data files.

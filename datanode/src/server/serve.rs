@@ -20,7 +20,7 @@ use crate::metrics::Operation;
 use crate::node::Node;
 use crate::node::security::access::piece_tokens;
 use crate::relay::Relay;
-use crate::stream::compose::serve_compose;
+use crate::stream::compose::{Recipe, serve_compose};
 use crate::stream::read::{is_background, serve_read};
 use crate::stream::write::serve_write;
 use crate::stream::{After, refuse, refuse_read};
@@ -117,6 +117,7 @@ fn what(request: &wire::BlockRequest) -> &'static str {
         Some(wire::block_request::Operation::Write(_)) => "write block",
         Some(wire::block_request::Operation::Read(_)) => "read block",
         Some(wire::block_request::Operation::Compose(_)) => "compose block",
+        Some(wire::block_request::Operation::Patch(_)) => "patch block",
         None if request.backup.is_some() => "backup",
         None => "unknown",
     }
@@ -126,7 +127,11 @@ fn what(request: &wire::BlockRequest) -> &'static str {
 fn extras(request: &wire::BlockRequest) -> (Vec<Bytes>, Purpose) {
     match &request.operation {
         Some(wire::block_request::Operation::Compose(compose)) => {
-            (piece_tokens(compose.pieces.as_ref()), Purpose::Unspecified)
+            let pieces = compose.pieces.as_ref().map_or(&[][..], |it| &it.pieces);
+            (piece_tokens(pieces), Purpose::Unspecified)
+        }
+        Some(wire::block_request::Operation::Patch(patch)) => {
+            (piece_tokens(patch.base.as_slice()), Purpose::Unspecified)
         }
         Some(wire::block_request::Operation::Read(read)) => (Vec::new(), read.purpose()),
         _ => (Vec::new(), Purpose::Unspecified),
@@ -161,11 +166,7 @@ async fn serve_request(
             return refuse(node, connection, &bad.into()).await;
         }
     };
-    let operation = match &request.operation {
-        BlockOperation::Write(_) => Operation::Write,
-        BlockOperation::Read(_) => Operation::Read,
-        BlockOperation::Compose(_) => Operation::Compose,
-    };
+    let operation = label_of(&request.operation);
     if let Some(session) = &peer.session {
         match Box::pin(node.authorize(session, &request.operation, &relay.token)).await {
             Ok(user) => (relay.user, peer.is_trusted) = (user, true),
@@ -201,11 +202,22 @@ async fn serve_request(
         BlockOperation::Write(write) => serve_write(node, connection, write, &relay).await,
         BlockOperation::Read(read) => serve_read(node, connection, read, purpose, &relay).await,
         BlockOperation::Compose(compose) => {
-            serve_compose(node, connection, compose, tokens, &relay).await
+            serve_compose(node, connection, Recipe::Pieces(compose), tokens, &relay).await
+        }
+        BlockOperation::Patch(patch) => {
+            serve_compose(node, connection, Recipe::Patch(patch), tokens, &relay).await
         }
     };
     if repair.is_none() {
         node.served_client();
     }
     after
+}
+
+fn label_of(operation: &BlockOperation) -> Operation {
+    match operation {
+        BlockOperation::Write(_) => Operation::Write,
+        BlockOperation::Read(_) => Operation::Read,
+        BlockOperation::Compose(_) | BlockOperation::Patch(_) => Operation::Compose,
+    }
 }

@@ -1,9 +1,10 @@
 //! Composes a block from data that is already in the cluster, so that no data passes through a client. It is used to
-//! copy and concatenate files.
+//! copy and concatenate files. A [`patch`] adds the bytes that the requester has changed.
 //!
 //! The requester sends nothing while this runs. It receives progress messages, so that it can distinguish a working
 //! datanode from a stuck one.
 
+mod patch;
 pub(crate) mod piece;
 
 use std::pin::pin;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::convert::compose::{BlockPieces, ComposeBlock};
+use doldam_proto::convert::patch::PatchBlock;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::connection::{BlockConnection, StreamError};
@@ -49,15 +51,23 @@ impl<F: Into<Failure>> From<F> for Stop {
     }
 }
 
+/// How a block is built.
+pub(crate) enum Recipe {
+    Pieces(ComposeBlock),
+    Patch(PatchBlock),
+}
+
 /// Serves a compose request: builds the block and sends the response.
 pub(crate) async fn serve_compose(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    request: ComposeBlock,
+    request: Recipe,
     tokens: Vec<Bytes>,
     relay: &Relay,
 ) -> After {
-    let key = ReplicaKey { block: request.id, generation: request.generation };
+    let (Recipe::Pieces(ComposeBlock { id, generation, .. })
+    | Recipe::Patch(PatchBlock { id, generation, .. })) = request;
+    let key = ReplicaKey { block: id, generation };
     let started = node.seams.clock.now();
     // Boxed because this future is large, and would otherwise enlarge every connection's future, even for reads.
     let made = Box::pin(compose(node, connection, request, tokens, key, relay)).await;
@@ -90,23 +100,19 @@ pub(crate) async fn serve_compose(
 async fn compose(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    mut request: ComposeBlock,
+    request: Recipe,
     tokens: Vec<Bytes>,
     key: ReplicaKey,
     relay: &Relay,
 ) -> Result<u64, Stop> {
-    let access = node.authorize_pieces(relay, &mut request.pieces.pieces, tokens).await?;
     let Some(here) = node.membership.node_id() else {
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
     };
-    let _slot = node.streams.for_compose(relay.user.as_ref()).await?;
-    tell(connection, 0).await?;
-    let is_local = access.iter().all(|access| access.is_local);
-    let cloned =
-        if is_local { clone_replica(node, connection, &request, key).await? } else { None };
-    let made = match cloned {
-        Some(made) => made,
-        None => assemble(node, connection, request, access, key, relay).await?,
+    let made = match request {
+        Recipe::Pieces(request) => {
+            from_pieces(node, connection, request, tokens, key, relay).await?
+        }
+        Recipe::Patch(request) => patch::patch(node, connection, request, tokens, relay).await?,
     };
     let done = wire::WriteDone {
         length: made.length,
@@ -117,6 +123,25 @@ async fn compose(
     let done = wire::BlockResponse { kind: Some(Kind::Done(done)) };
     connection.send_message(&done).await.map_err(Stop::RequesterGone)?;
     Ok(made.length)
+}
+
+async fn from_pieces(
+    node: &Arc<Node>,
+    connection: &mut BlockConnection,
+    mut request: ComposeBlock,
+    tokens: Vec<Bytes>,
+    key: ReplicaKey,
+    relay: &Relay,
+) -> Result<Assembled, Stop> {
+    let access = node.authorize_pieces(relay, &mut request.pieces.pieces, tokens).await?;
+    let _slot = node.streams.for_compose(relay.user.as_ref()).await?;
+    tell(connection, 0).await?;
+    if access.iter().all(|access| access.is_local)
+        && let Some(made) = clone_replica(node, connection, &request, key).await?
+    {
+        return Ok(made);
+    }
+    assemble(node, connection, request, access, key, relay).await
 }
 
 /// Creates the block by cloning a local replica that has the same bytes at the same file offset. Returns `None` if no
@@ -199,7 +224,7 @@ async fn assemble(
         tell(connection, assembly.length()).await?;
         let next: wire::BlockPieces =
             connection.recv_message().await.map_err(Stop::RequesterGone)?;
-        let tokens = piece_tokens(Some(&next));
+        let tokens = piece_tokens(&next.pieces);
         pieces = next.try_into()?;
         access = node.authorize_pieces(relay, &mut pieces.pieces, tokens).await?;
     }

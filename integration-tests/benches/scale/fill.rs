@@ -245,7 +245,13 @@ fn asked(sequence: u64) -> RequestContext {
     let client_id = Bytes::from_static(&[7; 16]);
     let caller = Caller { user: "scale".to_owned(), superuser: true, ..Caller::default() };
     RequestContext {
-        request: RequestId { client_id, sequence, answered_below, ignores_quotas: false },
+        request: RequestId {
+            client_id,
+            sequence,
+            answered_below,
+            ignores_quotas: false,
+            fence: None,
+        },
         caller,
     }
 }

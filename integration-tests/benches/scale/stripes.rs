@@ -106,8 +106,13 @@ fn home(first: u64, position: usize) -> u32 {
 async fn write(driver: &Driver, file: u64) -> Outcome<Vec<u64>> {
     let request = async |sequence, change| {
         let client_id = Bytes::copy_from_slice(&u128::from(file + 1).to_be_bytes());
-        let request =
-            RequestId { client_id, sequence, answered_below: sequence, ignores_quotas: false };
+        let request = RequestId {
+            client_id,
+            sequence,
+            answered_below: sequence,
+            ignores_quotas: false,
+            fence: None,
+        };
         let caller = Caller { user: "scale".to_owned(), superuser: true, ..Caller::default() };
         driver.propose(Some(RequestContext { request, caller }), change).await
     };

@@ -47,6 +47,8 @@ pub(super) struct Found<'a> {
     pub(super) file: &'a Seen<'a>,
     pub(super) packed: Option<&'a PackedReplica>,
     end: u64,
+    /// The bytes of a layered replica, which are not in order in its file.
+    layered: Option<Vec<u8>>,
     pub(super) hash: blake3::Hash,
 }
 
@@ -60,6 +62,9 @@ impl Found<'_> {
     }
 
     pub(super) fn bytes(&self) -> Vec<u8> {
+        if let Some(bytes) = &self.layered {
+            return bytes.clone();
+        }
         let start = self.packed.map_or(0, |packed| packed.data.start);
         self.file.bytes(self.end).get(start..).unwrap_or_default().to_vec()
     }
@@ -90,7 +95,7 @@ pub fn replica_copies(world: &World) -> BTreeMap<String, Vec<Copy>> {
     let mut copies: BTreeMap<String, Vec<Copy>> = BTreeMap::new();
     let (contents, servers) = (world.contents.borrow(), world.servers.borrow());
     for (index, server) in servers.iter().enumerate().filter(|(_, it)| it.is_datanode()) {
-        each_replica(world, server, |&Found { name, file, packed, end, hash }| {
+        each_replica(world, server, |&Found { name, file, packed, end, hash, .. }| {
             copies.entry(name.to_owned()).or_default().push(Copy {
                 server: index,
                 path: file.path(),
@@ -108,22 +113,55 @@ pub fn replica_copies(world: &World) -> BTreeMap<String, Vec<Copy>> {
 /// Calls `see` for each replica of a datanode.
 pub(super) fn each_replica(world: &World, server: &Server, mut see: impl FnMut(&Found<'_>)) {
     read_packs(world, server);
+    let slots = read_slots(server);
     let (mut hashes, packs) = (world.hashes.borrow_mut(), world.packs.borrow());
     server.machine.each_file(is_in(&["blocks", "quarantine", "packs"]), |file| {
         if let Some(name) = file.name.strip_suffix(".data") {
             // Take the length from the name, because an append may have added bytes after the replica's end.
             let end = name.rsplit('_').next().and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
+            if file.length() > end
+                && let Some(slots) = slots.get(&file.path().with_extension("side"))
+            {
+                let (mut all, group) = (file.bytes(u64::MAX), GROUP_BYTES as usize);
+                let used = slots.iter().max().map_or(0, |last| (last + 1) * group);
+                all.resize(used, 0);
+                let groups = slots.iter().flat_map(|slot| &all[slot * group..][..group]);
+                let bytes: Vec<u8> = groups.copied().take(end as usize).collect();
+                let (hash, end) = (blake3::hash(&bytes), used as u64);
+                return see(&Found { name, file, packed: None, end, layered: Some(bytes), hash });
+            }
             let (id, version) = file.version();
             let known = hashes.entry((id, version, end));
             let hash = *known.or_insert_with(|| blake3::hash(&file.bytes(end)));
-            see(&Found { name, file, packed: None, end, hash });
+            see(&Found { name, file, packed: None, end, layered: None, hash });
         } else if let Some(pack) = file.name.strip_suffix(".pack").and_then(|it| packs.get(it)) {
             for (name, packed, hash) in &pack.replicas {
                 let end = packed.data.end as u64;
-                see(&Found { name, file, packed: Some(packed), end, hash: *hash });
+                see(&Found { name, file, packed: Some(packed), end, layered: None, hash: *hash });
             }
         }
     });
+}
+
+/// Returns the slots in the sidecars of layered replicas. They follow a header and a tree over the groups.
+fn read_slots(server: &Server) -> BTreeMap<PathBuf, Vec<usize>> {
+    let mut slots = BTreeMap::new();
+    server.machine.each_file(is_in(&["blocks", "quarantine"]), |file| {
+        let length = file.name.strip_suffix(".side").and_then(|name| name.rsplit('_').next());
+        let Some(length) = length.and_then(|it| it.parse::<u64>().ok()) else { return };
+        let groups = length.div_ceil(GROUP_BYTES);
+        let start = 96 + 64 * groups;
+        if file.length() == start + 4 * groups {
+            let bytes = file.bytes(u64::MAX);
+            let numbers = bytes[start as usize..].as_chunks().0.iter();
+            // A flipped bit must not make the replica huge.
+            slots.insert(
+                file.path(),
+                numbers.map(|it| u32::from_le_bytes(*it).min(999) as usize).collect(),
+            );
+        }
+    });
+    slots
 }
 
 /// Calls `see` for each open block of a datanode.
@@ -131,7 +169,7 @@ pub(super) fn each_open_block(server: &Server, mut see: impl FnMut(&Found<'_>)) 
     server.machine.each_file(is_in(&["writing"]), |file| {
         if let Some(name) = file.name.strip_suffix(".data") {
             let hash = blake3::hash(&file.bytes(u64::MAX));
-            see(&Found { name, file, packed: None, end: u64::MAX, hash });
+            see(&Found { name, file, packed: None, end: u64::MAX, layered: None, hash });
         }
     });
 }

@@ -90,6 +90,7 @@ fn state(deleted: bool) -> MemoryTables {
             sequence,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         });
         let command = Command { change: Some(change), request, time_ms, ..Command::default() };
         let applied = apply(&tables, &command).expect("a sound state");

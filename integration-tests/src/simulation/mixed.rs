@@ -11,6 +11,7 @@
 //! - The `expiry` of a file during its download.
 //! - Lifecycle rules under wrong [`clocks`], and [`restores`] of older and newer backups.
 //! - S3 [`versions`] and their locks.
+//! - Random writes as [`patches`], and locks on files.
 //! - Server-side copies on nearly full disks, whose [`space`] automatic work must not use up.
 //! - Delegation [`tokens`], if the run is secured.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
@@ -25,6 +26,7 @@ pub(super) mod expiry;
 pub mod history;
 mod links;
 mod objects;
+pub mod patches;
 pub mod restores;
 mod rewrites;
 pub mod space;
@@ -180,6 +182,7 @@ pub(super) async fn check_clocks_and_restores(
     Box::pin(clocks::check(world, client)).await?;
     Box::pin(history::check(world, client)).await?;
     Box::pin(versions::check(world, client)).await?;
+    Box::pin(patches::check(world, client)).await?;
     Box::pin(restores::check(world, client)).await?;
     crate::invariant::check(world)
 }

@@ -36,6 +36,7 @@ mod open_files;
 mod packs;
 mod partition;
 mod power_loss;
+mod random_writes;
 mod readme;
 mod resources;
 mod security;

@@ -207,6 +207,20 @@ async fn only_differences_are_copied_and_every_attribute_is_kept() {
 
 /// Follows the steps of `docs/reference/mirror.md`.
 #[tokio::test(flavor = "multi_thread")]
+async fn of_random_writes_only_the_changed_groups_are_copied() {
+    let (a, b) = sites(|| Layout::new(1)).await;
+    a.write("/d/image", 2_000_000).await;
+    a.catch_up(&b, &[]).await;
+    let mut file = a.client.edit("/d/image").open().await.unwrap();
+    for offset in [5, 700_000, 2_000_000] {
+        file.write_at(offset, "changed").await.unwrap();
+    }
+    file.commit().await.unwrap();
+    assert_eq!(a.catch_up(&b, &[]).await["bytes"], 2 * 65_536 + 7);
+    assert_eq!(b.tree("/d").await, a.tree("/d").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn secured_sites_switch_over_after_a_disaster_and_back() {
     let (mut a, b) = sites(|| Layout::new(1).secure()).await;
     a.write("/d/tables/t", 400_000).await;

@@ -165,7 +165,7 @@ impl Raw {
 
     fn id(sequence: u64, answered_below: u64) -> RequestId {
         let client_id = vec![7; 16].into();
-        RequestId { client_id, sequence, answered_below, ignores_quotas: false }
+        RequestId { client_id, sequence, answered_below, ignores_quotas: false, fence: None }
     }
 
     async fn mkdir(

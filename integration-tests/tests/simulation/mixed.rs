@@ -8,7 +8,7 @@ use doldam_integration_tests::simulation::hadoop::deferred::SURVIVE;
 use doldam_integration_tests::simulation::limits::Limits;
 use doldam_integration_tests::simulation::mixed::space::{NO_GROWTH, ROOM};
 use doldam_integration_tests::simulation::mixed::{
-    REPLICATION, RESERVATIONS, clocks, deputies, history, restores, versions,
+    REPLICATION, RESERVATIONS, clocks, deputies, history, patches, restores, versions,
 };
 use doldam_integration_tests::simulation::{Options, run};
 use doldam_integration_tests::test_size;
@@ -160,6 +160,13 @@ fn a_history_that_loses_or_reveals_a_file_is_found() {
 fn a_bucket_that_loses_a_locked_version_or_reveals_a_private_one_is_found() {
     assert_missed(Safeguard::KeepLocked, &[versions::KEPT]);
     assert_missed(Safeguard::CheckVersionGate, &[versions::PRIVATE]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_patch_that_is_not_synced_or_not_fenced_is_found() {
+    assert_missed(Safeguard::SyncLayers, &[patches::WHOLE]);
+    assert_missed(Safeguard::FenceLocks, &[patches::EXCLUSIVE]);
 }
 
 #[test]

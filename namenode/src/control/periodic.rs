@@ -399,7 +399,7 @@ fn expired_leases(now: Uptime, driver: &Driver, cluster_state: &ClusterState) ->
     let (keeps_newer, _) = driver.peek(|tables| Ok(RestoreGate::of(tables)?.is_closed()));
     let expired = cluster_state.leases().take_expired(now, keeps_newer.unwrap_or(true));
     let writes = |client: &ClientId| {
-        let (writes, _) = driver.peek(|tables| Ok(view::writes_anything(tables, *client)?));
+        let (writes, _) = driver.peek(|tables| Ok(view::has_lease(tables, *client)?));
         writes.unwrap_or(false)
     };
     let expire = |client: ClientId| {

@@ -246,6 +246,7 @@ fn start_threads(
         turns: Mutex::default(),
         failed: AtomicBool::new(false),
         last_change: AtomicU64::new(0),
+        backed_up: AtomicU64::new(0),
         refuses_until_ms: AtomicU64::new(0),
         tasks: tasks.clone(),
         metrics,

@@ -86,6 +86,7 @@ impl Term {
             turns: Mutex::default(),
             failed: AtomicBool::new(false),
             last_change: AtomicU64::new(0),
+            backed_up: AtomicU64::new(0),
             refuses_until_ms: AtomicU64::new(0),
             tasks: parts.tasks,
             metrics: parts.metrics,

@@ -97,6 +97,7 @@ async fn mkdir(driver: &Driver, number: u64) -> Result<Outcome, FsError> {
         sequence: number + 1,
         answered_below: 0,
         ignores_quotas: false,
+        fence: None,
     };
     let command = MkdirCommand {
         path: format!("/d{number}"),

@@ -52,6 +52,7 @@ fn has_versions(command: &ObjectCommand) -> bool {
 
 /// Returns the level that a group must have reached to apply `change`, and the name of the feature that needs it. It
 /// names every variant, so that a new one does not compile without a level.
+#[expect(clippy::too_many_lines, reason = "one line for each command")]
 pub(crate) fn required_level(change: &Change) -> (Level, &'static str) {
     match change {
         Change::Object(command) if has_versions(command) => (Level::SafeDefaults, "S3 versioning"),
@@ -65,6 +66,8 @@ pub(crate) fn required_level(change: &Change) -> (Level, &'static str) {
             (Level::SafeDefaults, "history")
         }
         Change::Snapshot(_) => (Level::SafeDefaults, "schedules and locks of snapshots"),
+        Change::BeginPatch(_) => (Level::SafeDefaults, "random writes"),
+        Change::SetLocks(_) => (Level::SafeDefaults, "locks on files"),
         Change::NoteGeneration(_) => {
             (Level::SafeDefaults, "skipping generation stamps after a restore")
         }

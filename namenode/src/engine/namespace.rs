@@ -42,6 +42,7 @@ pub(crate) mod erasure;
 mod format;
 mod garbage;
 mod hadoop;
+pub(crate) mod locks;
 pub(crate) mod object;
 pub(crate) mod past;
 mod resolve;

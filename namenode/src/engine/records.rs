@@ -24,6 +24,7 @@
 //! | `Stripes` | [`stripes`] | kind u8, inode u64 | see there |
 //! | `Past`, `PastOf`, `PastQueue` | [`past`] | see there | `PastRecord`, `PastRecord`, nothing |
 //! | `Versions` | [`versions`] | bucket inode u64, key (UTF-8), a zero byte, inverted order u64 | inode u64 |
+//! | `Locks` | [`locks`] | see there | see there |
 //!
 //! A scan's visitor must not read from the tables being scanned, because the store may hold a lock during the scan.
 //!
@@ -43,6 +44,7 @@ pub(crate) mod history;
 pub(crate) mod holds;
 pub(crate) mod inodes;
 pub(crate) mod leases;
+pub(crate) mod locks;
 pub(crate) mod meta;
 pub(crate) mod misreplicated;
 mod multi_get;

@@ -6,6 +6,7 @@
 
 mod changes;
 mod memory;
+mod spans;
 
 use std::ops::{Bound, ControlFlow};
 
@@ -13,6 +14,8 @@ use bytes::Bytes;
 
 pub use self::changes::{Change, Changes, WriteSet};
 pub use self::memory::MemoryTables;
+pub use self::spans::Spans;
+pub(crate) use self::spans::SpansKey;
 
 /// A metadata table. The numbers are stored on disk: never change or reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,11 +73,13 @@ pub enum Table {
     PastQueue = 24,
     /// (inode id of a bucket, key, inverted order) -> inode id. Lists the noncurrent S3 versions and delete markers.
     Versions = 25,
+    /// (inode id, client id) -> `LockRecord`, with indexes by client and by user. Holds the advisory locks.
+    Locks = 26,
 }
 
 impl Table {
     /// The number of tables.
-    pub const COUNT: usize = 25;
+    pub const COUNT: usize = 26;
 
     /// All tables, in order of their numbers.
     pub const ALL: [Self; Self::COUNT] = [
@@ -103,6 +108,7 @@ impl Table {
         Self::PastOf,
         Self::PastQueue,
         Self::Versions,
+        Self::Locks,
     ];
 
     /// Returns the table's index in [`ALL`](Self::ALL).
@@ -195,6 +201,9 @@ pub trait Tables {
     ) -> Result<(), StoreError> {
         self.scan_prefix(table, &[], from, visit)
     }
+
+    /// Runs `work` on the remembered subtree hashes, if these tables keep any.
+    fn with_spans(&self, _work: &mut dyn FnMut(&mut Spans)) {}
 
     /// Returns the current state, if these tables show a snapshot or a past moment.
     fn current(&self) -> Option<&dyn Tables> {

@@ -10,6 +10,7 @@ pub(super) mod files;
 pub(super) mod history;
 pub(super) mod lifecycles;
 pub(super) mod locate;
+pub(super) mod locks;
 pub(super) mod objects;
 pub(super) mod policy;
 pub(super) mod rebuilders;

@@ -127,6 +127,7 @@ impl Server {
             sequence,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         }
     }
 

@@ -362,6 +362,7 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
         Table::PastOf => "past_of",
         Table::PastQueue => "past_queue",
         Table::Versions => "versions",
+        Table::Locks => "locks",
     })
 }
 

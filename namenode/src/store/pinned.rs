@@ -52,6 +52,7 @@ impl Store {
             frozen,
             active: self.active.clone(),
             recent: super::LookupCache::default(),
+            spans: parking_lot::Mutex::default(),
         }))
     }
 
@@ -65,6 +66,7 @@ impl Store {
             frozen: None,
             active,
             recent: super::LookupCache::default(),
+            spans: parking_lot::Mutex::default(),
         }))
     }
 }

@@ -134,6 +134,10 @@ pub enum Safeguard {
     KeepLocked,
     /// A reader of a noncurrent S3 version needs the permissions that its directories had.
     CheckVersionGate,
+    /// A datanode syncs the changed groups of a layered replica.
+    SyncLayers,
+    /// A client that has lost its locks cannot commit.
+    FenceLocks,
 }
 
 impl Safeguard {
@@ -177,6 +181,8 @@ impl Safeguard {
         Self::CheckPresentPermissions,
         Self::KeepLocked,
         Self::CheckVersionGate,
+        Self::SyncLayers,
+        Self::FenceLocks,
     ];
 }
 

@@ -3,6 +3,7 @@
 use super::BadMessage;
 use super::compose::ComposeBlock;
 use super::datanode::check_file_offset;
+use super::patch::PatchBlock;
 use super::types::{nodes, short_text, value32};
 use crate::block::BlockBytes;
 use crate::digest::ChainingValue;
@@ -30,6 +31,8 @@ pub enum BlockOperation {
     Read(ReadBlock),
     /// Build a new block from parts of existing blocks.
     Compose(ComposeBlock),
+    /// Build a new block from an old one and the bytes that have changed.
+    Patch(PatchBlock),
 }
 
 /// A request to write a block. Data frames follow immediately.
@@ -114,6 +117,9 @@ impl TryFrom<wire::BlockRequest> for BlockRequest {
             }
             Some(wire::block_request::Operation::Compose(compose)) => {
                 BlockOperation::Compose(compose.try_into()?)
+            }
+            Some(wire::block_request::Operation::Patch(patch)) => {
+                BlockOperation::Patch(patch.try_into()?)
             }
             None => return Err(BadMessage::new("operation", "unknown value")),
         };
@@ -259,6 +265,7 @@ impl From<BlockRequest> for wire::BlockRequest {
         let operation = match request.operation {
             BlockOperation::Write(write) => wire::block_request::Operation::Write(write.into()),
             BlockOperation::Read(read) => wire::block_request::Operation::Read(read.into()),
+            BlockOperation::Patch(patch) => wire::block_request::Operation::Patch(patch.into()),
             BlockOperation::Compose(compose) => {
                 wire::block_request::Operation::Compose(compose.into())
             }

@@ -52,17 +52,22 @@ impl BlockPiece {
     }
 }
 
+/// Checks that a block of a file with this block size can start at `file_offset`.
+pub(super) fn place_of_block(file_offset: u64, block_bytes: u64) -> Result<BlockBytes, BadMessage> {
+    let Some(checked) = BlockBytes::new(block_bytes) else {
+        return Err(BadMessage::new("block_bytes", format!("{block_bytes}")));
+    };
+    if !file_offset.is_multiple_of(block_bytes) || file_offset.checked_add(block_bytes).is_none() {
+        return Err(BadMessage::new("file_offset", "not a multiple of the block size"));
+    }
+    Ok(checked)
+}
+
 impl TryFrom<wire::ComposeBlock> for ComposeBlock {
     type Error = BadMessage;
 
     fn try_from(compose: wire::ComposeBlock) -> Result<Self, BadMessage> {
-        let Some(block_bytes) = BlockBytes::new(compose.block_bytes) else {
-            return Err(BadMessage::new("block_bytes", format!("{}", compose.block_bytes)));
-        };
-        let end = compose.file_offset.checked_add(block_bytes.get());
-        if !compose.file_offset.is_multiple_of(block_bytes.get()) || end.is_none() {
-            return Err(BadMessage::new("file_offset", "not a multiple of the block size"));
-        }
+        let block_bytes = place_of_block(compose.file_offset, compose.block_bytes)?;
         let none = || BadMessage::new("pieces", "an empty block");
         Ok(Self {
             id: block_id(compose.block_id)?,

@@ -72,6 +72,20 @@ impl BlockTree {
         Self { groups, first_root, length, ..Self::new(file_offset) }
     }
 
+    /// Creates the tree of a finished block of `length` bytes from the hashes of its groups. It must not be extended.
+    ///
+    /// # Panics
+    /// Panics if `file_offset` is not a multiple of the group size, or `length` needs another number of groups.
+    pub fn finished(
+        file_offset: u64,
+        length: u64,
+        groups: Vec<ChainingValue>,
+        first_root: Option<FileDigest>,
+    ) -> Self {
+        assert_eq!(length.div_ceil(GROUP_BYTES), groups.len() as u64, "each group has a hash");
+        Self { groups, first_root, length, ..Self::new(file_offset) }
+    }
+
     /// Truncates the tree to its first `count` groups (64 KiB checksum chunks), which must be full.
     ///
     /// # Panics

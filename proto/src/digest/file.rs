@@ -63,6 +63,14 @@ impl FileTree {
         }
     }
 
+    /// Returns the hash of the blocks as a subtree of a longer file, unless there are none.
+    pub fn into_subtree(mut self) -> Option<ChainingValue> {
+        while self.subtrees.len() > 1 {
+            self.merge_last_two();
+        }
+        self.subtrees.pop()
+    }
+
     fn merge_last_two(&mut self) {
         if let Some(right) = self.subtrees.pop()
             && let Some(left) = self.subtrees.pop()

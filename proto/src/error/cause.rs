@@ -29,6 +29,8 @@ pub enum Cause {
     DeleteMarker,
     /// The change conflicts with the versioning of a bucket.
     BucketState,
+    /// The file is an S3 version, which keeps its bytes. It can only be replaced.
+    Version,
     /// A cause that this release does not know.
     #[serde(other)]
     Unknown,

@@ -138,7 +138,10 @@ impl DiskFile for SimFile {
         let path = self.path.display();
         let mut state = self.change(format_args!("set length of {path} to {bytes}"))?;
         let mut content = self.inode.lock();
-        let is_open_block = self.path.iter().any(|part| part == "writing");
+        // A layered replica adds slots under a temporary name, and nothing reads them before its sidecar exists.
+        let adds_slot =
+            bytes > content.len() && self.path.extension().is_some_and(|it| it == "copy");
+        let is_open_block = self.path.iter().any(|part| part == "writing") && !adds_slot;
         // A destructor may get here, and a second panic would abort the process.
         assert!(
             !(is_open_block && content.has_cached_bytes(bytes)) || std::thread::panicking(),

@@ -24,6 +24,11 @@ impl Seen<'_> {
         (self.content.id, self.content.version)
     }
 
+    /// Returns the file's length.
+    pub fn length(&self) -> u64 {
+        self.content.len()
+    }
+
     /// Returns the first `length` bytes, or the whole file if it is shorter.
     pub fn bytes(&self, length: u64) -> Vec<u8> {
         self.content.to_vec(length)

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::BytesMut;
@@ -26,6 +27,8 @@ use crate::transfer::resume::LeaseWait;
 /// A copy is synced after each block, but within these limits. An interrupted copy resumes from there.
 const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
 const CHECKPOINT_BYTES_MAX: u64 = 128 << 20;
+/// The most changed bytes of one file that wait in the temporary directory.
+const STAGED_BYTES_MAX: u64 = 32 << 20;
 
 /// A bandwidth limit, and the size of the reads under it.
 #[derive(Debug, Clone)]
@@ -248,7 +251,7 @@ impl ClusterSite {
         };
         let start = writer.length();
         let mut synced = start;
-        let mut pieces = source.read(file, start);
+        let mut pieces = source.read(file, start..file.status().length);
         let written = async {
             while let Some(bytes) = pieces.try_next().await.map_err(source.failed("read", from))? {
                 if writer.length() - synced >= checkpoint {
@@ -268,6 +271,30 @@ impl ClusterSite {
         Ok(Some(file.status().length - start))
     }
 
+    async fn overwrite_differences(
+        &self,
+        path: &str,
+        source: &Self,
+        file: &FileReader,
+    ) -> Result<Option<u64>, ClientError> {
+        let copy = self.client.open(path).await?;
+        let ranges =
+            if copy.status().being_written { None } else { file.differences(&copy).await? };
+        let Some(ranges) = ranges else { return Ok(None) };
+        let mut editor = self.client.edit(path).staging_limit(STAGED_BYTES_MAX).open().await?;
+        for range in &ranges {
+            let (mut at, mut pieces) = (range.start, source.read(file, range.clone()));
+            while let Some(bytes) = pieces.try_next().await? {
+                let length = bytes.len() as u64;
+                editor.write_at(at, bytes).await?;
+                (self.advance)(length);
+                at += length;
+            }
+        }
+        editor.commit().await?;
+        Ok(Some(ranges.iter().map(|range| range.end - range.start).sum()))
+    }
+
     fn note_replicas(&self, report: &WriteReport) {
         self.under_replicated.update(|count| count + u64::from(report.under_replicated_blocks > 0));
     }
@@ -276,12 +303,11 @@ impl ClusterSite {
     fn read<'a>(
         &'a self,
         file: &'a FileReader,
-        start: u64,
+        Range { start, end }: Range<u64>,
     ) -> LocalBoxStream<'a, Result<bytes::Bytes, ClientError>> {
         let Some(Throttle { limit, read_bytes, .. }) = &self.throttle else {
-            return file.stream(start..).boxed_local();
+            return file.stream(start..end).boxed_local();
         };
-        let end = file.status().length;
         let piece = move |at: u64| async move {
             let range = at.max(start)..end.min(at + read_bytes);
             limit.wait(range.end - range.start).await;
@@ -357,8 +383,11 @@ impl Site for ClusterSite {
     async fn copy_small(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<Node>> {
         let file =
             source.client.open(source.absolute(from)).await.map_err(source.failed("read", from))?;
-        let content: BytesMut =
-            source.read(&file, 0).try_collect().await.map_err(source.failed("read", from))?;
+        let content: BytesMut = source
+            .read(&file, 0..file.status().length)
+            .try_collect()
+            .await
+            .map_err(source.failed("read", from))?;
         let copy = self.client.create(self.absolute(path)).block_bytes(file.status().block_bytes);
         let report = match copy.write(&content).await {
             Err(error)
@@ -404,6 +433,18 @@ impl Site for ClusterSite {
         let writer =
             self.reopen(&self.absolute(path), length, Some(digest), file.status().length).await;
         Box::pin(self.transfer(writer, source, from, &file, u64::MAX)).await
+    }
+
+    async fn patch(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<u64>> {
+        let file =
+            source.client.open(source.absolute(from)).await.map_err(source.failed("read", from))?;
+        match Box::pin(self.overwrite_differences(&self.absolute(path), source, &file)).await {
+            // The whole file is then copied, which needs no local space, and reports an unreadable source.
+            Err(error) if is_unusable(&error) || matches!(error, ClientError::Local { .. }) => {
+                Ok(None)
+            }
+            patched => patched.map_err(source.failed("store the copy of", from)),
+        }
     }
 
     async fn clone_file(&self, path: &str, from: &str) -> Outcome<bool> {

@@ -70,6 +70,10 @@ pub(super) trait Site {
         from: &str,
     ) -> Outcome<Option<u64>>;
 
+    /// Overwrites the parts of the file `path` that differ from the equally long file `from` of `source`, and returns
+    /// their size. Returns `None` if that would save little, or the present bytes are unusable.
+    async fn patch(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<u64>>;
+
     /// Creates `path` as a copy of this site's file `from`. Returns false if that file is unusable.
     async fn clone_file(&self, path: &str, from: &str) -> Outcome<bool>;
 

@@ -125,6 +125,11 @@ impl<W: Sink> BudgetedWriter<W> {
 }
 
 impl BudgetedWriter {
+    /// See [`FileWriter::sync`].
+    pub(crate) async fn sync(&mut self) -> Result<(), ClientError> {
+        self.state.lock().await.as_mut().ok_or_else(ended)?.sink.sync().await
+    }
+
     /// See [`FileWriter::close`].
     pub(crate) async fn close(self) -> Result<WriteReport, ClientError> {
         let state = self.into_state().await?; // Its reservations last until this returns.

@@ -1,5 +1,10 @@
 //! The uncommitted changes of a file, and the route that each write takes.
 
+/// The longest run of zeros that is streamed. The datanodes make a longer one themselves.
+pub(crate) const STREAMED_HOLE_MAX: u64 = 1 << 20;
+/// A staged file that has grown by this much streams again.
+const STAGED_GROWTH_MAX: u64 = 64 << 20;
+
 /// The extent of a file's uncommitted changes. `unchanged <= end <= size` always holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Draft {
@@ -16,7 +21,7 @@ pub(crate) struct Draft {
 pub(crate) enum Route {
     /// To the datanodes.
     Stream,
-    /// To the local copy.
+    /// To the local patch.
     Stage,
 }
 
@@ -26,14 +31,15 @@ impl Draft {
         Self { unchanged: size, end: size, size }
     }
 
-    /// Chooses the route for the bytes `start..end`. A random write has none if the data exceeds the staging `limit`.
-    pub(crate) fn route(self, start: u64, end: u64, is_staged: bool, limit: u64) -> Option<Route> {
-        let is_sequential = start >= self.end;
-        if self.end.max(end) <= limit && (is_staged || !is_sequential) {
-            Some(Route::Stage)
-        } else {
-            is_sequential.then_some(Route::Stream)
-        }
+    /// Chooses the route for a write at `start`. `staged` is the committed size of a file that has a stage.
+    ///
+    /// A database stays staged when it grows, because reopening its last block for a stream costs more than a patch.
+    pub(crate) fn route(self, start: u64, staged: Option<u64>) -> Route {
+        let is_sequential =
+            start.checked_sub(self.end).is_some_and(|hole| hole <= STREAMED_HOLE_MAX);
+        let may_stream =
+            staged.is_none_or(|size| self.end.saturating_sub(size) >= STAGED_GROWTH_MAX);
+        if is_sequential && may_stream { Route::Stream } else { Route::Stage }
     }
 
     pub(crate) fn written(self, start: u64, end: u64) -> Self {

@@ -127,8 +127,10 @@ pub(crate) struct Inode {
     pub(super) fresh_until: Duration,
     /// Until when it is assumed to be at its path. Unlike `fresh_until`, this mount's own changes do not reset it.
     pub(crate) in_place_until: Duration,
-    /// Whether the kernel may have the pages or the size of another version.
-    pub(super) is_cache_outdated: bool,
+    /// How often the kernel's pages or size have become those of another version.
+    pub(super) outdations: u64,
+    /// How many of those the kernel has dropped.
+    pub(super) dropped_outdations: u64,
 }
 
 impl Inode {
@@ -143,6 +145,11 @@ impl Inode {
 
     pub(crate) fn is_unlinked(&self) -> bool {
         matches!(self.presence, Presence::Hidden | Presence::Deleted)
+    }
+
+    /// Returns a mark for the kernel's pages and size, if they may be those of another version.
+    pub(crate) fn outdated_pages(&self) -> Option<u64> {
+        (self.dropped_outdations < self.outdations).then_some(self.outdations)
     }
 
     /// Returns the draft, or an empty one.

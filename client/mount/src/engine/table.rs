@@ -18,6 +18,8 @@ use handles::{Handle, View};
 
 /// The first number for inodes in snapshots, where the cluster's ids repeat.
 const SNAPSHOT_INOS: u64 = 1 << 62;
+/// The first number for other inodes whose ids are taken.
+const SPARE_INOS: u64 = 1 << 61;
 
 /// All inodes and file handles of a mount.
 #[derive(Debug)]
@@ -71,6 +73,10 @@ impl Table {
 
     pub(crate) fn is(&self, ino: u64, presence: Presence) -> bool {
         self.get(ino).is_ok_and(|inode| inode.presence == presence)
+    }
+
+    pub(crate) fn is_in_snapshot(&self, ino: u64) -> bool {
+        ino >= SNAPSHOT_INOS || self.root.has_snapshot()
     }
 
     pub(crate) fn parent(&self, ino: u64) -> Option<u64> {
@@ -135,8 +141,12 @@ impl Table {
                 return self.count_lookup(ino);
             }
             Some((ino, inode)) if inode.stored.id == stored.id => ino,
-            _ if parent >= SNAPSHOT_INOS || name == SNAPSHOT_DIR || self.root.has_snapshot() => {
+            _ if self.is_in_snapshot(parent) || name == SNAPSHOT_DIR => {
                 SNAPSHOT_INOS + self.next_number()
+            }
+            // Its number is that of a later S3 version, which this mount has written in its place.
+            _ if self.inodes.get(&stored.id.0).is_some_and(|it| it.stored.id != stored.id) => {
+                SPARE_INOS + self.next_number()
             }
             _ => stored.id.0,
         };
@@ -182,8 +192,14 @@ impl Table {
             stored.version = old.version;
             stored.modified_ms = old.modified_ms;
         }
+        // Only a user who may read the file gets its digest, except from a commit.
+        let is_unchanged =
+            (old.version.size, old.modified_ms) == (stored.version.size, stored.modified_ms);
+        if stored.version.digest.is_none() && is_unchanged {
+            stored.version = old.version;
+        }
         if old.version != stored.version {
-            inode.is_cache_outdated = true;
+            inode.outdations += 1;
             for handle in &inode.handles {
                 self.handles.entry(*handle).and_modify(Handle::outdate);
             }

@@ -80,11 +80,11 @@ fn a_replaced_inode_or_a_cycle_has_no_path() {
 #[test]
 fn only_writes_before_the_end_of_the_data_need_a_stage() {
     let draft = Draft::new(0).resized(1000).written(0, 50);
-    assert_eq!(draft.route(60, 900, false, 100), Some(Route::Stream));
-    assert_eq!(draft.route(49, 100, false, 100), Some(Route::Stage));
-    assert_eq!(draft.route(49, 101, false, 100), None);
-    assert_eq!(draft.route(50, 100, true, 100), Some(Route::Stage));
-    assert_eq!(draft.route(50, 101, true, 100), Some(Route::Stream));
+    assert_eq!(draft.route(60, None), Route::Stream);
+    assert_eq!(draft.route(49, None), Route::Stage);
+    assert_eq!(draft.route(2 << 20, None), Route::Stage);
+    assert_eq!(draft.route(50, Some(0)), Route::Stage);
+    assert_eq!(Draft::new(64 << 20).route(64 << 20, Some(0)), Route::Stream);
     assert_eq!(draft.committed(50), Some(Draft { unchanged: 50, end: 50, size: 1000 }));
     assert_eq!(draft.committed(1000), None);
 }

@@ -67,6 +67,7 @@ impl FileSystem {
         let is_fresh = self.table.lock().get(ino)?.is_fresh(self.now());
         if !is_fresh {
             match self.revalidate(ino).await {
+                stale @ Err(_) if self.has_lost_race(ino, &stale).await => {}
                 Err(errno @ (Errno::STALE | Errno::ACCESS)) => {
                     self.table.lock().missed(ino, self.now()).map_err(|_| errno)?;
                 }
@@ -87,6 +88,13 @@ impl FileSystem {
 
     /// Changes the size, and then all other attributes atomically.
     pub async fn setattr(&self, ino: u64, change: SetAttr) -> Outcome<Attr> {
+        let changed = Box::pin(self.change_all(ino, change)).await;
+        // Only a program that has the file open would miss a change.
+        let is_seen = change.size.is_some() && change.handle.is_some();
+        if !is_seen && self.has_lost_race(ino, &changed).await { self.attr(ino) } else { changed }
+    }
+
+    async fn change_all(&self, ino: u64, change: SetAttr) -> Outcome<Attr> {
         self.check_writable(ino)?;
         match (change.size, change.handle) {
             (None, _) => {}
@@ -123,9 +131,6 @@ impl FileSystem {
 
     async fn truncate(&self, ino: u64, size: u64) -> Outcome {
         let opened = self.add_handle(ino, false, true).await?;
-        if opened.changed {
-            self.table.lock().outdate_cache(ino);
-        }
         let has_draft = self.table.lock().get(ino).is_ok_and(|inode| inode.draft.is_some());
         let resized = self.resize(opened.handle, size, true).await;
         let closed = resized.and(self.close(opened.handle).await);
@@ -179,7 +184,7 @@ impl FileSystem {
         }
         let attr = self.getattr(ino).await?;
         let mut is_allowed = mask & EXECUTE == 0 || attr.mode & 0o111 != 0;
-        if self.is(ino, Presence::New) {
+        if self.is(ino, Presence::New) || self.is(ino, Presence::Deleted) {
             is_allowed &= (attr.mode >> 6) & mask == mask;
         } else {
             let located = self.locate(ino, None).await?;

@@ -33,7 +33,11 @@ impl FileSystem {
             return Err(Errno::NOTDIR);
         }
         let mut listing = Listing::default();
-        self.fetch(ino, &mut listing, String::new(), PAGE_ENTRIES).await?;
+        let fetched = self.fetch(ino, &mut listing, String::new(), PAGE_ENTRIES).await;
+        if self.has_lost_race(ino, &fetched).await {
+            return Err(Errno::NOENT);
+        }
+        fetched?;
         let handle = self.table.lock().next_number();
         let directory = Directory { ino, listing: Mutex::new(listing) };
         self.directories.lock().insert(handle, Arc::new(directory));

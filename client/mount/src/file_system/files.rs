@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use doldam_client::{FileReader, WriteOptions};
-use futures::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::RwLock;
 
 use super::attributes::{READ, WRITE};
+use super::locking::Locks;
+use super::staging::read_staged;
 use super::writing::{Content, Save};
 use super::{FileSystem, Step, failed, permissions, refused};
 use crate::budget::BudgetedWriter;
@@ -21,13 +22,12 @@ use crate::engine::inode::{Attr, Kind, Moment, Presence, Stored, Version};
 use crate::engine::table::handles::{OpenMode, Opened, View};
 use crate::read::Reader;
 
-/// The number of files that are committed concurrently at shutdown.
-const SHUTDOWN_BATCH: usize = 32;
-
 /// What all handles of a file share.
 #[derive(Default)]
 pub(super) struct File {
     pub(super) ino: u64,
+    /// It is granted in order, so a lock is free for a call that follows its holder's `close`.
+    pub(super) locks: tokio::sync::Mutex<Locks>,
     /// Reads and opens hold this shared. Changes and deletions hold it exclusively.
     pub(super) content: RwLock<Content>,
     /// The latest reader, and how often the file had been truncated when it was opened.
@@ -125,7 +125,7 @@ impl FileSystem {
                 ..WriteOptions::default()
             };
             let located = self.locate_new(parent, name).await?;
-            let lease = self.take_lease();
+            let lease = self.take_lease(None);
             let opened = lease.create(&located.path).options(options).open().await.map_err(refused);
             let writer = opened.inspect_err(|errno| self.return_unused_lease(&lease, *errno))?;
             let now = self.now();
@@ -141,17 +141,25 @@ impl FileSystem {
             // The lock order does not matter for a file that no other operation knows yet.
             let file = self.file(stored.id.0);
             let writer = Some(BudgetedWriter::new(writer, &self.budget));
-            *file.content.write().await = Content { writer, lease: Some(lease), stage: None };
+            *file.content.write().await =
+                Content { writer, lease: Some(lease), ..Content::default() };
             self.table.lock().create(parent, name, stored, now)
         })
     }
 
     /// Opens the current version of a file. Fails with `ESTALE` if another client has removed it from its path.
     pub async fn open(&self, ino: u64, how: OpenMode) -> Outcome<Opened> {
-        let opened = self.add_handle(ino, how.read, how.write || how.truncate).await?;
-        if how.truncate
-            && let Err(errno) = self.resize(opened.handle, 0, true).await
-        {
+        let opened = self.add_handle(ino, how.read, how.write || how.truncate).await;
+        if self.has_lost_race(ino, &opened).await {
+            self.start_pinning();
+        }
+        let opened = opened?;
+        let ready = match (how.truncate, opened.keep_cache) {
+            (true, _) => self.resize(opened.handle, 0, true).await,
+            (false, false) => Box::pin(self.drop_outdated_pages(ino)).await,
+            (false, true) => Ok(()),
+        };
+        if let Err(errno) = ready {
             self.close(opened.handle).await.ok();
             return Err(errno);
         }
@@ -166,11 +174,13 @@ impl FileSystem {
                 Kind::Symlink => return Err(Errno::STALE),
             }
             let file = self.file(ino);
-            let _content = file.content.read().await;
+            let content = file.content.read().await;
+            let is_copy =
+                self.is(ino, Presence::Deleted) && self.is_open(ino) && content.stage.is_some();
             if write {
                 self.access(ino, WRITE).await?;
             }
-            if self.is(ino, Presence::New) {
+            if is_copy || self.is(ino, Presence::New) {
                 self.access(ino, if read { READ } else { 0 }).await?;
             } else if read {
                 let located = self.locate(ino, None).await?;
@@ -249,31 +259,38 @@ impl FileSystem {
     /// Reads verified bytes, including uncommitted ones. The result is short only at the end of the file.
     pub async fn read(&self, handle: u64, offset: u64, length: u32) -> Outcome<Bytes> {
         let file = self.file_of(handle)?;
+        self.check_readable(file.ino)?;
         self.check_view(&file, handle).await?;
         let mut content = file.content.read().await;
         let mut extent = self.table.lock().get(file.ino)?.extent();
         let mut reader = self.current_reader(&file).filter(|_| content.writer.is_none());
-        let mut is_staged = self.is_staged(&file, &content);
-        if reader.is_none() && !is_staged && (offset < extent.end || content.writer.is_none()) {
+        let range = offset..offset.saturating_add(length.into());
+        let needs_reader = |content: &Content| match self.staged(&file, content) {
+            Some(stage) => !stage.patch.needs(range.clone()).is_empty(),
+            None => offset < extent.end || content.writer.is_none(),
+        };
+        if reader.is_none() && needs_reader(&content) {
             drop(content);
             let mut exclusive = file.content.write().await;
             self.table.lock().handle(handle)?.health?;
-            is_staged = self.is_staged(&file, &exclusive);
-            if !is_staged {
+            if exclusive.writer.is_some() {
                 self.commit(&file, &mut exclusive, Save::Data).await?;
+            }
+            if self.staged(&file, &exclusive).is_none() || needs_reader(&exclusive) {
                 reader = Some(self.reader(&file).await?);
             }
             content = exclusive.downgrade();
         }
         self.table.lock().handle(handle)?.may_read()?;
         // A concurrent lookup may have found another version than the one that is read.
-        let staged = content.stage.as_ref().filter(|_| is_staged).map(|it| it.version.size);
-        let committed = staged.or(reader.as_ref().map(|it| it.status().length));
-        extent =
-            self.table.lock().get(file.ino)?.draft.or(committed.map(Draft::new)).unwrap_or(extent);
+        let read_version = reader.as_ref().map(|it| Version::of(it.status()));
+        let stage = content.stage.as_ref();
+        let stage = stage.filter(|it| read_version.is_none_or(|version| version == it.version));
+        let committed = read_version.or(stage.map(|it| it.version)).map(|it| Draft::new(it.size));
+        extent = self.table.lock().get(file.ino)?.draft.or(committed).unwrap_or(extent);
         let wanted = extent.size.saturating_sub(offset).min(u64::from(length)) as usize;
-        if let Some(stage) = content.stage.as_ref().filter(|_| is_staged) {
-            return stage.read(offset, wanted).await;
+        if let Some(stage) = stage {
+            return read_staged(stage, reader.as_deref(), offset, wanted as u64).await;
         }
         let bytes = match reader.filter(|_| offset < extent.end) {
             Some(reader) => reader.read(offset, wanted).await.map_err(failed)?,
@@ -287,9 +304,15 @@ impl FileSystem {
         Ok(padded.into())
     }
 
-    /// Commits what was written after the last flush, such as mapped pages, and frees the handle even if that fails.
+    /// Commits what was written after the last flush, such as mapped pages, and frees the handle and its locks even if
+    /// that fails.
     pub async fn release(&self, handle: u64) -> Outcome {
         let file = self.file_of(handle)?;
+        let unlocked = self.reduce(&file, |locks| locks.released(handle)).await;
+        self.release_unlocked(&file, handle).await.and(unlocked)
+    }
+
+    async fn release_unlocked(&self, file: &File, handle: u64) -> Outcome {
         let is_writable = self.table.lock().handle(handle)?.is_writable;
         if !is_writable {
             let _content = file.content.read().await;
@@ -301,7 +324,7 @@ impl FileSystem {
         let mut content = file.content.write().await;
         let mut outcome = Ok(());
         if !self.is(file.ino, Presence::Hidden) {
-            outcome = self.commit(&file, &mut content, Save::All).await;
+            outcome = self.commit(file, &mut content, Save::All).await;
             self.has_lost_data.fetch_or(outcome.is_err(), Ordering::SeqCst);
         } else if self.table.lock().has_one_handle(file.ino) {
             self.remove_hidden(file.ino, &mut content).await;
@@ -313,31 +336,5 @@ impl FileSystem {
     /// Flushes and releases a handle that only one operation has used.
     pub(super) fn close(&self, handle: u64) -> Step<'_> {
         Box::pin(async move { self.flush(handle).await.and(self.release(handle).await) })
-    }
-
-    /// Refuses further changes, commits all files and deletes the hidden ones. Fails if a commit fails, or one has ever
-    /// failed in [`release`](Self::release).
-    pub async fn shutdown(&self) -> Outcome {
-        self.is_stopping.store(true, Ordering::SeqCst);
-        let open: Vec<u64> = self.files.lock().keys().copied().collect();
-        let mut outcome = Ok(());
-        for batch in open.chunks(SHUTDOWN_BATCH) {
-            let steps: Vec<Step<'_>> = batch.iter().map(|ino| self.finish(*ino)).collect();
-            for finished in join_all(steps).await {
-                outcome = outcome.and(finished);
-            }
-        }
-        if self.has_lost_data.load(Ordering::SeqCst) { Err(Errno::IO) } else { outcome }
-    }
-
-    fn finish(&self, ino: u64) -> Step<'_> {
-        Box::pin(async move {
-            let file = self.file(ino);
-            let mut content = file.content.write().await;
-            if self.is(ino, Presence::Hidden) {
-                self.remove_hidden(ino, &mut content).await;
-            }
-            self.commit(&file, &mut content, Save::All).await
-        })
     }
 }

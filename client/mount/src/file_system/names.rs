@@ -29,7 +29,7 @@ fn hidden_name(ino: u64) -> String {
 
 impl FileSystem {
     /// Finds an entry, and counts a lookup.
-    pub async fn lookup(&self, parent: u64, name: &str) -> Outcome<Attr> {
+    pub(super) async fn find(&self, parent: u64, name: &str) -> Outcome<Attr> {
         // The kernel never looks up a working directory again, and another directory may have taken its path.
         let in_place_until = self.table.lock().get(parent)?.in_place_until;
         if parent != ROOT && self.now().uptime >= in_place_until {
@@ -67,7 +67,13 @@ impl FileSystem {
         self.table.lock().pinned(place.parent, place.name)
     }
 
-    fn found(&self, parent: u64, name: &str, entry: FileStatus, at: Moment) -> Outcome<Attr> {
+    pub(super) fn found(
+        &self,
+        parent: u64,
+        name: &str,
+        entry: FileStatus,
+        at: Moment,
+    ) -> Outcome<Attr> {
         let stored = self.stored(&entry);
         let ino = self.table.lock().found(parent, name, stored, at)?;
         self.attr(ino)
@@ -120,7 +126,7 @@ impl FileSystem {
     /// stream must continue, because the file cannot be reopened at its old path.
     async fn confirm_open_file(&self, place: Place<'_>) -> Outcome {
         if self.child(place.parent, place.name).is_some_and(|ino| self.is_open(ino)) {
-            match Box::pin(self.lookup(place.parent, place.name)).await {
+            match Box::pin(self.find(place.parent, place.name)).await {
                 Ok(attr) => self.forget(attr.ino, 1),
                 Err(Errno::NOENT) => {}
                 Err(errno) => return Err(errno),
@@ -288,7 +294,8 @@ impl FileSystem {
     async fn keep_copy(&self, file: &File, content: &mut Content) -> bool {
         let limit = REPLACED_COPY_MAX.min(self.settings.staging_limit);
         self.attr(file.ino).is_ok_and(|attr| attr.size <= limit)
-            && self.stage(file, content).await.is_ok()
+            && self.commit(file, content, Save::Data).await.is_ok()
+            && self.stage_all(file, content).await.is_ok()
     }
 
     /// Gives the open file `ino` its hidden name. The caller holds `renames` exclusively.

@@ -1,107 +1,32 @@
 //! Translates each FUSE request into a call of the [`FileSystem`].
 //!
-//! fuser's defaults serve the other requests: hard links fail with `EPERM`, and the kernel itself implements locks,
-//! `lseek` and `copy_file_range`.
+//! fuser's defaults serve the other requests, so the kernel itself implements `lseek`.
 
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
 
 use fuser::{
-    AccessFlags, FallocateFlags, FileHandle, FileType, FopenFlags, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, Mode, Notifier, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, WriteFlags,
-    XattrFlags,
+    AccessFlags, CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, FopenFlags, INodeNo,
+    IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    RequestId, SecurityContext, WriteFlags, XattrFlags,
 };
-use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use tracing::warn;
 
-use super::convert::{bits, file_attr, file_type, handle_flags, has_flag, open_mode, time, utf8};
-use super::dispatch::{Dispatcher, Job};
-use super::reply::{Call, GENERATION, OnInterrupt, Reply};
-use crate::{Attr, FileSystem, SetAttr, TTL};
-
-/// The largest read or write that the kernel allows by default.
-const REQUEST_BYTES_MAX: u32 = 1024 * 1024;
-/// The maximum number of concurrent requests for read-ahead and for mapped pages.
-const BACKGROUND_REQUESTS_MAX: u16 = 64;
-const STATFS_BLOCK_BYTES: u32 = 4096;
-const NAME_BYTES_MAX: u32 = 255;
-/// The cluster has no fixed number of inodes, but some programs refuse to write if none is free.
-const FREE_INODES: u64 = 1 << 30;
-
-/// The write-back cache stays off: it reorders writes, and ignores size changes by other clients.
-const CAPABILITIES: &[InitFlags] = &[
-    InitFlags::FUSE_ATOMIC_O_TRUNC,
-    InitFlags::FUSE_DONT_MASK,
-    #[cfg(target_os = "linux")]
-    InitFlags::FUSE_AUTO_INVAL_DATA,
-    #[cfg(target_os = "linux")]
-    InitFlags::FUSE_DO_READDIRPLUS,
-    #[cfg(target_os = "linux")]
-    InitFlags::FUSE_PARALLEL_DIROPS,
-    // Saves a request before each write. Files have no set-user-ID bits or capabilities to clear.
-    #[cfg(target_os = "linux")]
-    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-];
-
-pub(super) struct Adapter {
-    pub(super) files: Arc<FileSystem>,
-    pub(super) dispatcher: Arc<Dispatcher>,
-    /// Set before the first request is read.
-    pub(super) notifier: Arc<OnceLock<Notifier>>,
-}
-
-impl Adapter {
-    fn run<R: Reply, F>(
-        &self,
-        request: &Request,
-        operation: &'static str,
-        reply: R,
-        work: impl FnOnce(Arc<Call<R>>) -> F,
-    ) where
-        F: Future<Output = Result<(), Errno>> + Send + 'static,
-    {
-        self.run_with(request, operation, reply, OnInterrupt::Retry, work);
-    }
-
-    fn run_with<R: Reply, F>(
-        &self,
-        request: &Request,
-        operation: &'static str,
-        reply: R,
-        on_interrupt: OnInterrupt,
-        work: impl FnOnce(Arc<Call<R>>) -> F,
-    ) where
-        F: Future<Output = Result<(), Errno>> + Send + 'static,
-    {
-        let reply = Mutex::new(Some(reply));
-        let call = Arc::new(Call { files: Arc::clone(&self.files), reply, on_interrupt });
-        self.dispatcher.start(Job {
-            id: request.request_id().0,
-            thread: request.pid(),
-            operation,
-            work: Box::pin(work(Arc::clone(&call))),
-            waiter: call,
-        });
-    }
-}
+use super::capabilities::negotiate;
+use super::convert::{
+    bits, file_attr, file_type, handle_flags, has_flag, lock, open_mode, time, utf8,
+};
+use super::reply::{GENERATION, OnInterrupt};
+use super::runner::Adapter;
+use crate::{Attr, LockRange, SetAttr, TTL};
 
 impl fuser::Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // The mount also works on a kernel that lacks some of these.
-        for capability in CAPABILITIES {
-            _ = config.add_capabilities(*capability);
-        }
-        // With it, the parts of one large `O_DIRECT` write could arrive out of order.
-        #[cfg(target_os = "linux")]
-        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
-        _ = config.set_max_write(REQUEST_BYTES_MAX);
-        _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);
+        negotiate(config, self.local_locks);
         Ok(())
     }
 
@@ -269,20 +194,12 @@ impl fuser::Filesystem for Adapter {
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        let how = open_mode(flags);
-        let notifier = Arc::clone(&self.notifier);
+        let (how, thread) = (open_mode(flags), request.pid());
         self.run(request, "open", reply, |call| async move {
             let opened = call.files.open(ino.0, how).await?;
-            // A negative offset expires only the attributes, so the kernel waits for no page.
-            if opened.changed
-                && let Some(notifier) = notifier.get()
-                && let Err(cause) = notifier.inval_inode(ino, -1, 0)
-            {
-                warn!(%cause, "cannot expire the kernel's attributes of a changed file");
-            }
-            let flags = handle_flags(opened, how.write || how.truncate);
-            if !call.send(|reply| reply.opened(FileHandle(opened.handle), flags)) {
-                call.files.undo_open(ino.0, opened).await?;
+            call.files.note_opener(opened.handle, thread);
+            if !call.send(|reply| reply.opened(FileHandle(opened.handle), handle_flags(opened))) {
+                call.files.release(opened.handle).await?;
             }
             Ok(())
         });
@@ -302,20 +219,21 @@ impl fuser::Filesystem for Adapter {
         reply: ReplyCreate,
     ) {
         let name = utf8(name);
-        let how = open_mode(flags);
+        let (how, thread) = (open_mode(flags), request.pid());
         self.run(request, "create", reply, |call| async move {
             let (attr, opened) =
                 call.files.create(parent.0, &name?, bits(mode), bits(umask), how).await?;
+            call.files.note_opener(opened.handle, thread);
             let is_sent = call.send(|reply| {
                 let file = file_attr(&attr);
                 let handle = FileHandle(opened.handle);
-                let flags = handle_flags(opened, true);
+                let flags = handle_flags(opened);
                 reply.created_with_ttls(&attr.ttl, &TTL, &file, GENERATION, handle, flags);
             });
             if is_sent {
                 return Ok(());
             }
-            let released = call.files.undo_open(attr.ino, opened).await;
+            let released = call.files.release(opened.handle).await;
             call.files.forget(attr.ino, 1);
             released
         });
@@ -354,16 +272,16 @@ impl fuser::Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let is_mapped = origin.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let appends = has_flag(flags, OFlags::APPEND) && !is_mapped;
         // fuser reads the next request into the same buffer.
         let data = data.to_vec();
         let counter = self.dispatcher.metrics.written_bytes.clone();
         let on_interrupt = OnInterrupt::FailHandle(handle.0);
         self.run_with(request, "write", reply, on_interrupt, |call| async move {
             if is_mapped {
-                call.files.check_mapped_write(handle.0)?;
+                call.files.write_mapped(handle.0, offset, &data).await?;
+            } else {
+                call.files.write(handle.0, offset, &data, has_flag(flags, OFlags::APPEND)).await?;
             }
-            call.files.write(handle.0, offset, &data, appends).await?;
             counter.inc_by(data.len() as u64);
             call.send(|reply| reply.written(data.len() as u32));
             Ok(())
@@ -392,12 +310,116 @@ impl fuser::Filesystem for Adapter {
         request: &Request,
         _: INodeNo,
         handle: FileHandle,
-        _: LockOwner,
+        owner: LockOwner,
         reply: ReplyEmpty,
     ) {
         self.run_with(request, "flush", reply, OnInterrupt::Fail, |call| async move {
-            call.files.flush(handle.0).await.map(|()| call.done())
+            let flushed = call.files.flush(handle.0).await;
+            flushed.and(call.files.unlock_closed(handle.0, owner.0).await).map(|()| call.done())
         });
+    }
+
+    fn syncfs(&self, request: &Request, _: INodeNo, reply: ReplyEmpty) {
+        self.run(request, "syncfs", reply, |call| async move {
+            call.files.syncfs().await.map(|()| call.done())
+        });
+    }
+
+    fn getlk(
+        &self,
+        request: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: LockType,
+        reply: ReplyLock,
+    ) {
+        let wanted = lock(handle, owner, 0, start, end, kind);
+        self.run(request, "getlk", reply, |call| async move {
+            call.files.test_lock(wanted).await.map(|found| call.conflict(found))
+        });
+    }
+
+    fn setlk(
+        &self,
+        request: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: LockType,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let wanted = lock(handle, owner, pid, start, end, kind);
+        self.run(request, "setlk", reply, |call| async move {
+            if kind == LockType::Unlock {
+                call.files.unlock(wanted).await?;
+            } else {
+                call.files.lock(wanted, waits.then(|| call.signal.notified())).await?;
+            }
+            call.done();
+            Ok(())
+        });
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        kind: LockType,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let at = LockRange::FLOCK;
+        self.setlk(request, ino, handle, owner, at, at, kind, pid, waits, reply);
+    }
+
+    fn link(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        parent: INodeNo,
+        name: &OsStr,
+        reply: ReplyEntry,
+    ) {
+        let name = utf8(name);
+        self.run(request, "link", reply, |call| async move {
+            call.files.link(ino.0, parent.0, &name?).await.map(|attr| call.entry(&attr))
+        });
+    }
+
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        _: INodeNo,
+        from: FileHandle,
+        start: u64,
+        _: INodeNo,
+        to: FileHandle,
+        offset: u64,
+        length: u64,
+        _: CopyFileRangeFlags,
+        reply: ReplyCopyFileRange,
+    ) {
+        self.run_with(
+            request,
+            "copy_file_range",
+            reply,
+            OnInterrupt::FailHandle(to.0),
+            |call| async move {
+                let copied = call.files.copy_range((from.0, start), (to.0, offset), length).await?;
+                call.send(|reply| reply.copied(copied));
+                Ok(())
+            },
+        );
     }
 
     fn fsync(&self, request: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -502,15 +524,7 @@ impl fuser::Filesystem for Adapter {
 
     fn statfs(&self, request: &Request, _: INodeNo, reply: ReplyStatfs) {
         self.run(request, "statfs", reply, |call| async move {
-            let space = call.files.statfs().await?;
-            let unit = STATFS_BLOCK_BYTES;
-            let total = space.total_bytes / u64::from(unit);
-            let free = space.free_bytes / u64::from(unit);
-            let inodes = space.files.saturating_add(FREE_INODES);
-            call.send(|reply| {
-                reply.statfs(total, free, free, inodes, FREE_INODES, unit, NAME_BYTES_MAX, unit);
-            });
-            Ok(())
+            call.files.statfs().await.map(|space| call.space(space))
         });
     }
 

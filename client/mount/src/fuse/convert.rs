@@ -3,11 +3,14 @@
 use std::ffi::OsStr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use fuser::{FileAttr, FileType, FopenFlags, INodeNo, Mode, OpenAccMode, OpenFlags, TimeOrNow};
+use fuser::{
+    FileAttr, FileHandle, FileType, FopenFlags, INodeNo, LockOwner, LockType, Mode, OpenAccMode,
+    OpenFlags, TimeOrNow,
+};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-use crate::{Attr, Kind, OpenMode, Opened, Time};
+use crate::{Attr, Kind, Lock, LockRange, OpenMode, Opened, Time};
 
 /// The buffer size that programs choose. A larger one would make their small random reads expensive.
 const PREFERRED_IO_BYTES: u32 = 128 * 1024;
@@ -74,11 +77,22 @@ pub(super) fn open_mode(flags: OpenFlags) -> OpenMode {
     }
 }
 
-/// Closing a handle that has changed nothing needs no request.
-pub(super) fn handle_flags(opened: Opened, changes_file: bool) -> FopenFlags {
+pub(super) fn lock(
+    handle: FileHandle,
+    owner: LockOwner,
+    pid: u32,
+    first: u64,
+    last: u64,
+    kind: LockType,
+) -> Lock {
+    let range = LockRange { first, last, exclusive: kind == LockType::Write };
+    Lock { owner: owner.0, handle: handle.0, pid, range }
+}
+
+/// Even a read-only handle lacks `FOPEN_NOFLUSH`, because closing it releases its process's locks.
+pub(super) fn handle_flags(opened: Opened) -> FopenFlags {
     let mut flags = FopenFlags::empty();
     flags.set(FopenFlags::FOPEN_KEEP_CACHE, opened.keep_cache);
-    flags.set(FopenFlags::FOPEN_NOFLUSH, !changes_file);
     flags
 }
 

@@ -21,6 +21,8 @@ use super::metrics::Metrics;
 /// The program that waits for a request. Only the first reply reaches it.
 pub(super) trait Waiter: Send + Sync {
     fn fail(&self, errno: Errno);
+    /// It has received a signal of any kind.
+    fn signal(&self);
     fn interrupt(&self);
 }
 
@@ -61,9 +63,10 @@ impl Dispatcher {
     }
 
     async fn wait(self: Arc<Self>, mut job: Job, signalled: CancellationToken) {
-        let thread = job.thread;
+        let (thread, waiter) = (job.thread, Arc::clone(&job.waiter));
         let stopped = async {
             signalled.cancelled().await;
+            waiter.signal();
             asked_to_stop(thread).await;
         };
         let result = tokio::select! {
@@ -106,6 +109,8 @@ mod tests {
             self.0.send(errno).unwrap();
         }
 
+        fn signal(&self) {}
+
         fn interrupt(&self) {
             self.fail(Errno::INTR);
         }
@@ -129,11 +134,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_interrupt_releases_the_program_and_the_call_continues() {
+    async fn a_signal_to_a_program_in_another_pid_namespace_does_not_fail_its_call() {
         let (cluster, response) = oneshot::channel::<Result<(), Errno>>();
         let (dispatcher, mut replies) = start(Box::pin(async move { response.await.unwrap() }));
         assert!(dispatcher.signal(7));
-        assert_eq!(replies.recv().await, Some(Errno::INTR));
+        let waited = tokio::time::timeout(std::time::Duration::from_mins(1), replies.recv()).await;
+        assert!(waited.is_err(), "{waited:?}");
         cluster.send(Ok(())).unwrap();
         assert_eq!(replies.recv().await, None);
         assert!(!dispatcher.signal(7));

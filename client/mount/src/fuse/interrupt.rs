@@ -12,12 +12,12 @@ const GRACE: Duration = Duration::from_secs(2);
 const STOP_SIGNALS: u64 = 0x4107;
 
 /// Waits until the signalled `thread` has been asked to stop. If its signals are not visible, as from another PID
-/// namespace, any signal counts.
+/// namespace, none counts, and the call ends at its timeout.
 pub(super) async fn asked_to_stop(thread: u32) {
     loop {
         tokio::time::sleep(GRACE).await;
         let status = std::fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
-        if has_stop_signal(&String::from_utf8_lossy(&status)).unwrap_or(true) {
+        if has_stop_signal(&String::from_utf8_lossy(&status)).unwrap_or(false) {
             return;
         }
     }

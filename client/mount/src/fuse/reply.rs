@@ -3,16 +3,22 @@
 use std::sync::Arc;
 
 use fuser::{
-    Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    Generation, LockType, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite,
+    ReplyXattr,
 };
 use parking_lot::Mutex;
 use rustix::io::Errno;
+use tokio::sync::Notify;
 
 use super::convert::file_attr;
 use super::dispatch::Waiter;
-use crate::{Attr, FileSystem, TTL};
+use crate::{Attr, FileSystem, Lock, Space, TTL};
 
+const STATFS_BLOCK_BYTES: u32 = 4096;
+const NAME_BYTES_MAX: u32 = 255;
+/// The cluster has no fixed number of inodes, but some programs refuse to write if none is free.
+const FREE_INODES: u64 = 1 << 30;
 /// A mount never reuses an inode number.
 pub(super) const GENERATION: Generation = Generation(0);
 
@@ -32,7 +38,7 @@ macro_rules! replies {
 }
 
 replies!(ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty);
-replies!(ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr);
+replies!(ReplyCopyFileRange, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr);
 
 /// What a program learns if it stops waiting.
 #[derive(Debug, Clone, Copy)]
@@ -49,10 +55,16 @@ pub(super) enum OnInterrupt {
 pub(super) struct Call<R> {
     pub(super) files: Arc<FileSystem>,
     pub(super) reply: Mutex<Option<R>>,
-    pub(super) on_interrupt: OnInterrupt,
+    on_interrupt: OnInterrupt,
+    /// Notified when the program receives any signal.
+    pub(super) signal: Notify,
 }
 
 impl<R> Call<R> {
+    pub(super) fn new(files: Arc<FileSystem>, reply: R, on_interrupt: OnInterrupt) -> Self {
+        Self { files, reply: Mutex::new(Some(reply)), on_interrupt, signal: Notify::new() }
+    }
+
     /// Replies, or returns false if an interrupt already has.
     pub(super) fn send(&self, send: impl FnOnce(R)) -> bool {
         let Some(reply) = self.reply.lock().take() else { return false };
@@ -64,6 +76,10 @@ impl<R> Call<R> {
 impl<R: Reply> Waiter for Call<R> {
     fn fail(&self, errno: Errno) {
         self.send(|reply| reply.fail(fuser::Errno::from_i32(errno.raw_os_error())));
+    }
+
+    fn signal(&self) {
+        self.signal.notify_one();
     }
 
     fn interrupt(&self) {
@@ -97,6 +113,31 @@ impl Call<ReplyEntry> {
         {
             self.files.forget(attr.ino, 1);
         }
+    }
+}
+
+impl Call<ReplyLock> {
+    pub(super) fn conflict(&self, found: Option<Lock>) {
+        self.send(|reply| match found {
+            Some(Lock { pid, range, .. }) => {
+                let kind = if range.exclusive { LockType::Write } else { LockType::Read };
+                // The kernel refuses a larger offset, which only another kind of client can lock.
+                reply.locked(range.first, range.last.min(i64::MAX.cast_unsigned()), kind, pid);
+            }
+            None => reply.locked(0, 0, LockType::Unlock, 0),
+        });
+    }
+}
+
+impl Call<ReplyStatfs> {
+    pub(super) fn space(&self, space: Space) {
+        let unit = STATFS_BLOCK_BYTES;
+        let total = space.total_bytes / u64::from(unit);
+        let free = space.free_bytes / u64::from(unit);
+        let inodes = space.files.saturating_add(FREE_INODES);
+        self.send(|reply| {
+            reply.statfs(total, free, free, inodes, FREE_INODES, unit, NAME_BYTES_MAX, unit);
+        });
     }
 }
 

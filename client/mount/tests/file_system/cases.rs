@@ -66,8 +66,8 @@ async fn a_large_file_streams_and_outlives_its_name_and_its_directory() {
         mount.write(file, offset, data).await.unwrap();
     }
     let second = mount.open(directory, "f", false).await;
-    assert_eq!(mount.write(second, 0, b"x").await, Err(Errno::OPNOTSUPP));
-    assert_eq!(mount.close(second).await, Err(Errno::OPNOTSUPP));
+    mount.write(second, 1, b"x").await.unwrap();
+    mount.close(second).await.unwrap();
 
     assert_eq!(mount.fs.rename(ROOT, "g", directory, "f", 0).await, Err(Errno::NOENT));
     assert_eq!(mount.list(directory).await, ["f"]);
@@ -76,7 +76,7 @@ async fn a_large_file_streams_and_outlives_its_name_and_its_directory() {
     mount.fs.unlink(directory, "f").await.unwrap();
     mount.fs.rmdir(ROOT, "d").await.unwrap();
     assert_eq!(mount.list(ROOT).await, [] as [String; 0]);
-    assert_eq!(mount.fs.read(file.handle, 0, 2).await.unwrap(), "b\0");
+    assert_eq!(mount.fs.read(file.handle, 0, 2).await.unwrap(), "bx");
     assert_eq!(mount.fs.read(file.handle, STAGING_LIMIT, 2).await.unwrap(), "c\0");
     mount.close(file).await.unwrap();
     assert_eq!(mount.names_in_cluster().await, [] as [String; 0]);
@@ -138,4 +138,16 @@ async fn a_write_survives_the_loss_of_a_datanode() {
     mount.write(file, 200_000, &data[200_000..]).await.unwrap();
     mount.close(file).await.unwrap();
     assert!(mount.other.read("/m/f").await.unwrap() == data, "the content differs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn syncfs_commits_all_open_files() {
+    let mount = Mount::start(1).await;
+    for name in ["a", "b"] {
+        mount.write(mount.open(ROOT, name, false).await, 0, name.as_bytes()).await.unwrap();
+    }
+    mount.fs.syncfs().await.unwrap();
+    for name in ["a", "b"] {
+        assert_eq!(mount.other.read(format!("/m/{name}")).await.unwrap(), name);
+    }
 }

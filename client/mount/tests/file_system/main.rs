@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 mod cases;
+mod copies;
+mod locks;
 mod model;
 mod races;
 mod reading;

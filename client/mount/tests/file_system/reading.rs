@@ -30,8 +30,6 @@ async fn old_and_new_contents_are_not_confused() {
     writer.write_chunk(b"new").await.unwrap();
     let inode = writer.close().await.unwrap().status.inode;
 
-    let interrupted = fs.open(ino, READ_ONLY).await.unwrap();
-    fs.undo_open(ino, interrupted).await.unwrap();
     assert!(!fs.open(ino, READ_ONLY).await.unwrap().keep_cache);
     assert!(fs.open(ino, READ_ONLY).await.unwrap().keep_cache);
 

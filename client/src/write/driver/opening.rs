@@ -1,15 +1,15 @@
-//! The ways to start a write: creating a file or a part of an object, or opening a file for append.
+//! The ways to start a write: creating a file or a part of an object, opening a file for append, or patching it.
 
 use std::sync::Arc;
 
 use doldam_proto::FsError;
 use doldam_proto::block::{AllocatedBlock, BlockBytes};
-use doldam_proto::file::Durability;
-use doldam_proto::id::InodeId;
+use doldam_proto::file::{Durability, FileStatus};
+use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::object_command::Change;
-use doldam_proto::wire::{CreatePart, ObjectName, UploadOutcome};
+use doldam_proto::wire::{CreatePart, ObjectName, PatchedFile, UploadOutcome};
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::telemetry::TraceId;
 
@@ -111,6 +111,22 @@ impl OpenWrite {
         let mut write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
         write.rewritten = appended.again;
         Ok((write, appended))
+    }
+
+    /// Starts the write of a patch of the file with this `status`. It may return the block that `near` names.
+    pub(crate) async fn patch(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        status: &FileStatus,
+        file: PatchedFile,
+        near: Option<(u32, BlockId)>,
+    ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
+        let block_bytes = BlockBytes::new(status.block_bytes)
+            .ok_or_else(|| bad_answer(format!("block size {}", status.block_bytes)))?;
+        let (trace, lease) = (inner.metadata.new_trace(), Lease::hold(&inner.metadata));
+        let (inode, first) = inner.metadata.begin_patch(&path, file, near, &trace).await?;
+        // The blocks that it replaces may be on stable storage, whatever the file's durability.
+        Ok((Self::new(inner, path, inode, block_bytes, Durability::All, trace, lease), first))
     }
 
     fn new(

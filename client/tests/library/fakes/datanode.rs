@@ -218,7 +218,9 @@ async fn serve(shared: &Shared, mut connection: BlockConnection) -> Result<(), S
                 }
                 serve_read(shared, &mut connection, read, fault).await?
             }
-            BlockOperation::Compose(_) => panic!("tests with the real datanode ask for this"),
+            BlockOperation::Compose(_) | BlockOperation::Patch(_) => {
+                panic!("tests with the real datanode ask for this")
+            }
         };
         if over {
             connection.linger().await;

@@ -14,6 +14,7 @@
 //! | 72 | 32 | BLAKE3 hash of all tree nodes |
 //! | 104 | 24 | checksum: the first bytes of the BLAKE3 hash of all preceding bytes |
 //! | 128 | 32 × (2 × groups − 1) | the nodes of the tree, in the order of [`node_count`] |
+//! | | 4 × groups | only in a [layered](crate::blocks::write::layer) replica: the slot of each group |
 //!
 //! The header comes first and has its own checksum, so a small read needs only 128 bytes and a few tree nodes. The
 //! client verifies those nodes against the block's hash, which it already knows. The hash of all nodes is checked when
@@ -92,6 +93,11 @@ pub(crate) fn groups_of(length: u64) -> usize {
 /// Returns the size of the sidecar for a block of `length` bytes.
 pub(crate) fn sidecar_bytes(length: u64) -> u64 {
     (SIDECAR_HEADER_BYTES + VALUE_BYTES * node_count(groups_of(length))) as u64
+}
+
+/// Returns the size of the sidecar for a layered replica of `length` bytes.
+pub(crate) fn layered_sidecar_bytes(length: u64) -> u64 {
+    sidecar_bytes(length) + (size_of::<u32>() * groups_of(length)) as u64
 }
 
 /// Encodes the complete sidecar of a block: the header, followed by the tree nodes.
@@ -231,6 +237,24 @@ impl Sidecar {
         &self.header
     }
 
+    /// Returns the slot of each group, if the sidecar lists them. A wrong one shows in the hash of its group.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the sidecar cannot be read.
+    pub(crate) fn slots(&self) -> Result<Option<Vec<u32>>, StoreError> {
+        let length = self.header.length;
+        let read = || {
+            if self.file.len()? != layered_sidecar_bytes(length) {
+                return Ok(None);
+            }
+            let mut slots = vec![[0; size_of::<u32>()]; groups_of(length)];
+            self.file.read_exact_at(slots.as_flattened_mut(), sidecar_bytes(length))?;
+            Ok(Some(slots.into_iter().map(u32::from_le_bytes).collect()))
+        };
+        read().map_err(StoreError::disk(&self.path, "reading a sidecar"))
+    }
+
     /// Appends the tree nodes at the indexes `places`, which may be in any order, to `buffer`. The nodes are not
     /// verified here: the recipient verifies them against the block's hash.
     ///
@@ -294,7 +318,7 @@ impl Sidecar {
         let found = self.file.len();
         let expected = sidecar_bytes(self.header.length);
         let found = found.map_err(StoreError::disk(&self.path, "reading a sidecar"))?;
-        if found != expected {
+        if found != expected && found != layered_sidecar_bytes(self.header.length) {
             let what = format!("its sidecar has {found} bytes instead of {expected}");
             return Err(StoreError::Damaged { key: self.header.key, what });
         }

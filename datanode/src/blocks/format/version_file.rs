@@ -4,7 +4,7 @@
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `DLDV` |
-//! | 4 | 2 | version: 2 if the directory may have packs, and otherwise 1 |
+//! | 4 | 2 | version: 3 if the directory may have layered replicas, 2 if it may have packs, and otherwise 1 |
 //! | 6 | 2 | flags: bit 0, the datanode has joined a cluster |
 //! | 8 | 16 | UUID of the datanode |
 //! | 24 | 16 | id of the cluster; zeros without bit 0 |
@@ -15,7 +15,9 @@ use doldam_proto::id::{ClusterId, NodeUuid};
 /// The length of the `VERSION` file.
 pub(crate) const VERSION_FILE_BYTES: usize = 48;
 /// The newest version of the on-disk layout of a whole data directory.
-pub(crate) const LAYOUT_VERSION: u16 = 2;
+pub(crate) const LAYOUT_VERSION: u16 = 3;
+/// The first layout version with packs.
+pub(crate) const PACKS_VERSION: u16 = 2;
 const MAGIC: [u8; 4] = *b"DLDV";
 const FLAG_JOINED: u16 = 1;
 const CHECKED_BYTES: usize = 40;
@@ -49,9 +51,8 @@ pub enum VersionFileError {
 }
 
 impl DirectoryIdentity {
-    /// Encodes the identity as the contents of a `VERSION` file. `has_packs` selects the layout version.
-    pub(crate) fn encode(&self, has_packs: bool) -> [u8; VERSION_FILE_BYTES] {
-        let version = if has_packs { LAYOUT_VERSION } else { 1 };
+    /// Encodes the identity as the contents of a `VERSION` file.
+    pub(crate) fn encode(&self, version: u16) -> [u8; VERSION_FILE_BYTES] {
         let mut bytes = [0; VERSION_FILE_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
         bytes[4..6].copy_from_slice(&version.to_le_bytes());
@@ -65,6 +66,11 @@ impl DirectoryIdentity {
         bytes
     }
 
+    /// Returns the layout version in the `bytes` that [`decode`](Self::decode) has accepted.
+    pub(crate) fn version(bytes: &[u8]) -> u16 {
+        u16::from_le_bytes([bytes[4], bytes[5]])
+    }
+
     /// Decodes a `VERSION` file written by [`encode`](Self::encode).
     ///
     /// # Errors
@@ -74,7 +80,7 @@ impl DirectoryIdentity {
         if bytes.len() < 6 || bytes[..4] != MAGIC {
             return Err(VersionFileError::NotOurs);
         }
-        let found = u16::from_le_bytes([bytes[4], bytes[5]]);
+        let found = Self::version(bytes);
         // Check the version before the checksum, because another version may have a different length.
         if !(1..=LAYOUT_VERSION).contains(&found) {
             return Err(VersionFileError::OtherVersion { expected: LAYOUT_VERSION, found });
@@ -115,15 +121,15 @@ mod tests {
     fn the_version_file_round_trips() {
         for cluster in [None, Some(ClusterId([9; 16])), Some(ClusterId([0; 16]))] {
             let identity = identity(cluster);
-            for has_packs in [false, true] {
-                assert_eq!(DirectoryIdentity::decode(&identity.encode(has_packs)), Ok(identity));
+            for version in 1..=LAYOUT_VERSION {
+                assert_eq!(DirectoryIdentity::decode(&identity.encode(version)), Ok(identity));
             }
         }
     }
 
     #[test]
     fn one_flipped_bit_at_any_place_is_refused() {
-        let bytes = identity(Some(ClusterId([9; 16]))).encode(false);
+        let bytes = identity(Some(ClusterId([9; 16]))).encode(1);
         for place in 0..bytes.len() {
             for bit in 0..8 {
                 let mut flipped = bytes;
@@ -135,16 +141,16 @@ mod tests {
 
     #[test]
     fn another_version_is_refused_with_both_numbers() {
-        let mut bytes = identity(None).encode(false);
-        bytes[4] = 3;
-        let other = VersionFileError::OtherVersion { expected: 2, found: 3 };
+        let mut bytes = identity(None).encode(1);
+        bytes[4] = 4;
+        let other = VersionFileError::OtherVersion { expected: 3, found: 4 };
         assert_eq!(DirectoryIdentity::decode(&bytes), Err(other.clone()));
         assert_eq!(DirectoryIdentity::decode(&bytes[..10]), Err(other));
     }
 
     #[test]
     fn a_truncated_version_file_is_rejected() {
-        let bytes = identity(None).encode(false);
+        let bytes = identity(None).encode(1);
         for length in 0..bytes.len() {
             assert!(DirectoryIdentity::decode(&bytes[..length]).is_err());
         }

@@ -97,7 +97,12 @@ impl Verification {
         &self.buffer[self.start..][..count as usize]
     }
 
-    /// Returns the contents of the sidecar. They are fully verified only after the last step.
+    /// Returns whether the stored sidecar lists slots.
+    pub(crate) fn is_layered(&self) -> Result<bool, StoreError> {
+        Ok(self.replica.sidecar.slots()?.is_some())
+    }
+
+    /// Returns the sidecar of a plain copy. Its contents are fully verified only after the last step.
     pub(crate) fn sidecar(&self) -> Vec<u8> {
         [&self.replica.sidecar.header().encode()[..], &self.nodes[..]].concat()
     }

@@ -41,7 +41,7 @@ impl Replicas {
             && !self.disks.volume(replica.volume).has_failed()
     }
 
-    fn has_tail(&self, key: ReplicaKey) -> io::Result<bool> {
+    pub(super) fn has_tail(&self, key: ReplicaKey) -> io::Result<bool> {
         let Some(replica) = self.map.find(key).ok().filter(|held| self.may_have_tail(held)) else {
             return Ok(false);
         };

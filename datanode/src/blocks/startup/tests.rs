@@ -255,7 +255,7 @@ fn directories_of_different_datanodes_or_clusters_are_rejected() {
     let node = NodeUuid([1; 16]);
     for (dir, cluster) in [(&one, 2), (&two, 3)] {
         let identity = DirectoryIdentity { node, cluster: Some(ClusterId([cluster; 16])) };
-        fs::write(dir.path().join("VERSION"), identity.encode(false)).unwrap();
+        fs::write(dir.path().join("VERSION"), identity.encode(1)).unwrap();
     }
     let refused = open_directories(&Seams::system(), &both, 0).err().unwrap();
     assert!(matches!(refused.1, DirectoryError::OtherCluster { .. }), "{refused:?}");
@@ -267,7 +267,7 @@ fn an_empty_directory_is_formatted_with_the_identity_of_the_others() {
     let cluster = Some(ClusterId([5; 16]));
     let identity = DirectoryIdentity { node: NodeUuid([1; 16]), cluster };
     drop(rescan(one.path()));
-    fs::write(one.path().join("VERSION"), identity.encode(false)).unwrap();
+    fs::write(one.path().join("VERSION"), identity.encode(1)).unwrap();
     let both = [two.path().to_owned(), one.path().to_owned()];
     let (_, found) = open_directories(&Seams::system(), &both, 0).unwrap();
     assert_eq!(found, identity);

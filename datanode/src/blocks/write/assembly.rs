@@ -93,6 +93,12 @@ impl Assembly {
         Ok(Assembled { length, digest, durable })
     }
 
+    /// Returns the unfinished block with all bytes so far, and their hashes.
+    pub(super) fn into_parts(mut self) -> Result<(PartialReplica, BlockTree), StoreError> {
+        self.store_waiting()?;
+        Ok((self.partial, self.tree))
+    }
+
     fn store_waiting(&mut self) -> Result<(), StoreError> {
         let offset = self.tree.length();
         for group in self.waiting.chunks(GROUP_BYTES as usize) {

@@ -10,7 +10,7 @@
 //! A data file may have several hard links. An append continues in the replica's own file, after the replica's end.
 //! Both blocks stay valid, because each records its own length. For that reason, bytes below the length of any other
 //! local copy of the block are never overwritten or truncated. If a takeover would require that, the prefix is copied
-//! to a new file instead, as is that of a packed replica.
+//! to a new file instead, as is that of a packed replica, and of one whose file may have [layers](super::layer).
 
 use std::io;
 use std::path::Path;
@@ -166,7 +166,10 @@ impl BlockStore {
         }
         let tree = file.tree(from, start.length, &groups)?;
         file.volume.check_working()?;
-        if !may_share_file(&self.map.lock().held_with_corrupt(key), source, start.length) {
+        let held = self.map.lock().held_with_corrupt(key);
+        // Only a clone shares a file without a replica of its own block. Layers may follow it there.
+        let is_clone = held.iter().all(|it| it.is_open) && file.data().is_shared().unwrap_or(true);
+        if is_clone && !file.is_doubtful() || !may_share_file(&held, source, start.length) {
             let data = file.data();
             let path = file.path();
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
@@ -215,9 +218,14 @@ impl BlockStore {
         let volume = Arc::clone(self.disks.volume(replica.volume));
         volume.check_working()?;
         let is_packed = path.starts_with(volume.layout().packs());
+        let extending = self.disks.storage(replica.volume).files.extending();
+        let has_layers = || Ok::<_, io::Error>(data.len()? > replica.length && data.is_shared()?);
         if is_packed
             || !may_share_file(&self.map.lock().held_with_corrupt(key), source, start.length)
+            || replica.sidecar.slots()?.is_some()
+            || has_layers().unwrap_or(true)
         {
+            drop(extending);
             let bytes = Bytes { key: from, data, path, groups: &groups };
             return Ok((self.copy_to(&volume, key, start, bytes)?, tree));
         }
@@ -228,6 +236,7 @@ impl BlockStore {
         let data = match opened {
             // Fall back to a copy if the file system lacks hard links or the file has too many links.
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+                drop(extending);
                 let bytes = Bytes { key: from, data, path, groups: &groups };
                 return Ok((self.copy_to(&volume, key, start, bytes)?, tree));
             }

@@ -35,8 +35,8 @@ impl From<TokenError> for Failure {
 }
 
 /// Returns the block token of each source range (piece) of a composed block, in order.
-pub(crate) fn piece_tokens(pieces: Option<&wire::BlockPieces>) -> Vec<Bytes> {
-    let sources = pieces.into_iter().flat_map(|it| &it.pieces).map(|piece| piece.source.as_ref());
+pub(crate) fn piece_tokens(pieces: &[wire::BlockPiece]) -> Vec<Bytes> {
+    let sources = pieces.iter().map(|piece| piece.source.as_ref());
     sources.map(|source| source.map_or_default(|it| it.token.clone())).collect()
 }
 
@@ -76,6 +76,11 @@ impl Node {
                 operation: Operation::Write,
                 block: compose.id,
                 write: Some((compose.generation, compose.block_bytes.get())),
+            },
+            BlockOperation::Patch(patch) => Wanted {
+                operation: Operation::Write,
+                block: patch.id,
+                write: Some((patch.generation, patch.block_bytes.get())),
             },
         };
         let (keys, now_ms) = self.keys_for(token.claims().key_id).await?;

@@ -147,6 +147,7 @@ impl Site {
                 sequence,
                 answered_below,
                 ignores_quotas: false,
+                fence: None,
             })
         };
         let create = move |number| {

@@ -23,7 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{add_user, assert_contains, source, start};
 
 const BLOCK_BYTES: u64 = 1 << 16;
-const OPERATIONS: [&str; 3] = ["write", "read", "compose"];
+const OPERATIONS: [&str; 4] = ["write", "read", "compose", "patch"];
 
 /// A block on one datanode, and the token for it.
 #[derive(Clone)]
@@ -64,6 +64,7 @@ async fn target(cluster: &Cluster, operation: &str) -> Target {
             sequence: 1,
             answered_below: 1,
             ignores_quotas: false,
+            fence: None,
         }),
         path,
         replication: 1,
@@ -91,6 +92,7 @@ fn request(operation: &str, block_id: u64) -> Operation {
             block_bytes,
             ..wire::WriteBlock::default()
         }),
+        "patch" => patch(block_id, 99, Bytes::new()),
         _ => compose(block_id, 99, Bytes::new()),
     }
 }
@@ -120,6 +122,19 @@ fn compose(block_id: u64, source: u64, token: Bytes) -> Operation {
         block_bytes: BLOCK_BYTES,
         pieces,
         ..wire::ComposeBlock::default()
+    })
+}
+
+/// Like [`compose`], but it patches that block.
+fn patch(block_id: u64, source: u64, token: Bytes) -> Operation {
+    let Operation::Compose(like) = compose(block_id, source, token) else { unreachable!() };
+    Operation::Patch(wire::PatchBlock {
+        block_id,
+        generation: 1,
+        block_bytes: BLOCK_BYTES,
+        length: 6,
+        base: like.pieces.unwrap().pieces.pop(),
+        ..wire::PatchBlock::default()
     })
 }
 
@@ -210,7 +225,7 @@ async fn every_block_operation_needs_its_own_token() {
         issued.push((operation, own));
     }
 
-    let (write, composed) = (&issued[0].1, &issued[2].1);
+    let write = &issued[0].1;
     let Operation::Write(valid) = request("write", write.id) else { unreachable!() };
     let fence = wire::WriteBlock { generation: 2, ..valid.clone() };
     tls.expect(write, Operation::Write(fence), "another generation stamp").await;
@@ -222,13 +237,11 @@ async fn every_block_operation_needs_its_own_token() {
     };
     let forward = wire::WriteBlock { downstream: vec![next], ..valid };
     tls.expect(write, Operation::Write(forward), "for other datanodes").await;
-    tls.expect(composed, compose(composed.id, stored.id, Bytes::new()), "no block token").await;
-    tls.expect(
-        composed,
-        compose(composed.id, stored.id, issued[1].1.token.clone()),
-        "another block",
-    )
-    .await;
+    for ((_, own), build) in issued[2..].iter().zip([compose, patch]) {
+        tls.expect(own, build(own.id, stored.id, Bytes::new()), "no block token").await;
+        let other = issued[1].1.token.clone();
+        tls.expect(own, build(own.id, stored.id, other), "another block").await;
+    }
 
     // Rotate the block token key twice. The previous key stays valid until its tokens expire, but the key before that
     // does not.

@@ -29,7 +29,8 @@ const RULES: &[(&str, &str, &[&str])] = &[
          Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
          GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot RenameSnapshot Batch ChangeEntry \
          ChangeObject StatObject ListKeys ListUploads ListParts SetErasurePolicy GetErasurePolicy ListErasurePolicies \
-         ListLifecycles HistoryStatus ListHistory PlanUndo ChangeSnapshots DescribeSnapshot ListSchedules",
+         ListLifecycles HistoryStatus ListHistory PlanUndo ChangeSnapshots DescribeSnapshot ListSchedules \
+         BeginPatch SetLocks TestLock",
         USERS,
     ),
     // An empty `ListUserQuotas` request asks for the quotas of all users.

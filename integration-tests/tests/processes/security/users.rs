@@ -74,6 +74,7 @@ async fn a_client_id_gives_no_access_to_the_leases_and_outcomes_of_another_user(
             sequence,
             answered_below: 1,
             ignores_quotas: false,
+            fence: None,
         })
     };
     let create =

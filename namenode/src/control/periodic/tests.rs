@@ -113,6 +113,7 @@ impl World {
             sequence: 1,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         };
         let caller = Caller { superuser: true, ..Caller::default() };
         let create = CreateCommand {

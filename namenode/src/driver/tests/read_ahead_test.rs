@@ -30,6 +30,7 @@ async fn fill(disk: &Arc<SimDisk>) -> Vec<BlockId> {
             sequence,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         };
         let caller = Caller { superuser: true, ..Caller::default() };
         running.driver.propose(Some(RequestContext { request, caller }), change)

@@ -314,6 +314,7 @@ impl World {
             sequence: self.sequence,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         };
         let request = by_client.then_some(request);
         let command =

@@ -149,6 +149,28 @@ pub(crate) fn find_by_id(
     }
 }
 
+/// Checks that `caller` may lock the file `id`: as its owner, or by reaching it and being able to read or write it.
+pub(crate) fn check_lock(
+    tables: &dyn Tables,
+    caller: &Caller,
+    id: InodeId,
+) -> Result<(), NamespaceError> {
+    let Some(record) = inodes::get(tables, id)?.filter(|it| it.owner != caller.user) else {
+        return Ok(());
+    };
+    let is_open_to = |access| entry::allows(&record, caller, &[access]);
+    let is_reached = match view::path_of(tables, id)? {
+        Some(path) => is_granted(check_access(tables, caller, &parse(&path)?, &[]))?,
+        None => true,
+    };
+    let may_open = is_reached && (is_open_to(Access::Read) || is_open_to(Access::Write));
+    if caller.superuser || (may_open && caller.user != ANONYMOUS) {
+        return Ok(());
+    }
+    let why = "can be locked only by a user who may read or write it".to_owned();
+    Err(FsError::NotAllowed { path: super::locks::name_of(id), why, cause: None }.into())
+}
+
 /// Whether `caller` may list and enter the directory `record`.
 pub(super) fn may_browse(record: &InodeRecord, caller: &Caller) -> bool {
     caller.superuser || entry::allows(record, caller, &[Access::Read, Access::Enter])
@@ -187,6 +209,7 @@ pub(super) struct ChangeCheck<'a> {
 }
 
 impl ChangeCheck<'_> {
+    #[expect(clippy::too_many_lines, reason = "one line for each command")]
     pub(super) fn change(&self, change: &Change) -> Result<(), NamespaceError> {
         if self.caller.user == ANONYMOUS {
             return Err(entry::not_public("this change").into());
@@ -203,6 +226,13 @@ impl ChangeCheck<'_> {
             Change::Trash(command) => self.operation(delete(command.recursive), &command.path),
             Change::Concat(command) => self.concat(command),
             Change::Append(command) => self.operation(Operation::Append, &command.path),
+            Change::BeginPatch(command) => {
+                self.operation(Operation::Append, &command.path)?;
+                self.operation(Operation::Read, &command.path)
+            }
+            // Like an open file, a lock outlasts a change of the permissions.
+            Change::SetLocks(command) if command.is_held => Ok(()),
+            Change::SetLocks(command) => check_lock(self.tables, self.caller, InodeId(command.inode_id)),
             Change::SetReplication(command) => self.operation(Operation::Modify, &command.path),
             Change::SetTimes(command) => self.set_times(&command.path),
             Change::SetXattr(command) => self.set_xattr(&command.path, &command.name),

@@ -14,10 +14,10 @@ use super::snapshot::{self, copy_on_write, deleted_open_files, lost_bytes};
 use super::transaction::{Finished, Transaction};
 use super::tree::{delete, entry, mkdir, rename, trash};
 use super::write::{
-    append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
+    append, block, complete, concat, create, flush, lease, lease_recovery, patch, pipeline_recovery,
 };
 use super::{
-    Applied, NamespaceError, crowding, erasure, format, garbage, hadoop, object, past,
+    Applied, NamespaceError, crowding, erasure, format, garbage, hadoop, locks, object, past,
     restore_gate, retry_cache, safe_mode, security, versions,
 };
 use crate::engine::features::Rules;
@@ -99,6 +99,7 @@ fn outcome_and_changes(
     let mut txn = Transaction::new(tables, command, client, is_replay)?;
     txn.trees = trees;
     safe_mode::check(&txn, change)?;
+    locks::check_fence(tables, command)?;
     txn.authorize(Protocol::Native, |check| check.change(change))?;
     let mut kind = dispatch(&mut txn, change)?;
     let mut changed = ChangedInodes::default();
@@ -144,6 +145,8 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::CommitBlocks(command) => block::commit_blocks(txn, command),
         Change::Complete(command) => complete::complete(txn, command),
         Change::Concat(command) => concat::concat(txn, command),
+        Change::BeginPatch(command) => patch::begin(txn, command),
+        Change::SetLocks(command) => locks::set(txn, command),
         Change::Abandon(command) => lease::abandon(txn, *command),
         Change::ExpireLease(command) => lease::expire(txn, command),
         Change::RecoverBlock(command) => pipeline_recovery::recover_block(txn, command),

@@ -14,6 +14,7 @@ pub(crate) mod exemption;
 pub(crate) mod expiry;
 pub(crate) mod moment_view;
 pub(crate) mod record;
+pub(crate) mod thinning;
 
 use doldam_proto::wire::{CountersRecord, Ending, InodeRecord, PastCounters, Stamps};
 

@@ -64,6 +64,7 @@ fn destroys(change: &Change) -> bool {
     match change {
         Change::Erasure(command) => command.change.as_ref().is_some_and(step_destroys),
         Change::Append(_)
+        | Change::BeginPatch(_)
         | Change::Complete(_)
         | Change::Concat(_)
         | Change::Create(_)
@@ -116,6 +117,7 @@ fn destroys(change: &Change) -> bool {
         | Change::Security(_)
         | Change::SetAttributes(_)
         | Change::SetAutoBalance(_)
+        | Change::SetLocks(_)
         | Change::SetNodeMode(_)
         | Change::SetPolicy(_)
         | Change::SetSafeMode(_)

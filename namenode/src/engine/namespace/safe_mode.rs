@@ -74,6 +74,7 @@ pub(super) fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), Namesp
         | Change::DiscardUnknown(_)
         | Change::Security(_)
         | Change::SetAutoBalance(_)
+        | Change::SetLocks(_)
         | Change::SetSafeMode(_) => true,
         _ => false,
     };

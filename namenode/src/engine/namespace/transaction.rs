@@ -48,6 +48,8 @@ pub(crate) struct Transaction<'a> {
     pub(super) stamp: Option<u64>,
     /// The file of which this command keeps a version in history.
     pub(super) versioned_file: Option<InodeId>,
+    /// About how many bytes of a file this command has replaced with a patch.
+    pub(super) patched_bytes: Option<u64>,
     /// What this command does to S3 versions.
     pub(super) versions: versions::Effects,
     /// Changes to the totals of directories and their ancestors that do not follow from changed inodes.
@@ -99,6 +101,7 @@ impl<'a> Transaction<'a> {
             shortened_file: None,
             stamp: None,
             versioned_file: None,
+            patched_bytes: None,
             versions: versions::Effects::default(),
             added_below: Vec::new(),
             trees: None,

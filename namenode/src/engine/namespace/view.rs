@@ -11,6 +11,7 @@ mod directories;
 mod held;
 pub(crate) mod history;
 mod keys;
+mod lease_holders;
 mod nodes;
 mod objects;
 mod open_blocks;
@@ -41,6 +42,7 @@ pub(crate) use directories::{
 };
 pub(crate) use held::locate_held;
 pub(crate) use keys::keys;
+pub use lease_holders::{has_lease, lease_holders};
 pub use nodes::{
     Decision, Node, blocks_of_node, bucket, bucket_sums, node, node_by_uuid, nodes, replica_sum,
 };
@@ -61,8 +63,7 @@ pub(crate) use version_list::versions;
 pub use walk::{WalkCursor, WalkSlice, Walker, walk, walk_after};
 pub use writes::{
     BlockState, Floor, Recovering, Tail, WriteView, WritingBlock, block_state, in_recovery,
-    lease_holders, open_block, recovering, tail, unfinished_write, writer_of_path, writes_anything,
-    writing_block,
+    open_block, recovering, tail, unfinished_write, writer_of_path, writing_block,
 };
 pub(crate) use writes::{
     LeaseCursor, abandoned_blocks_on, holds_spare, is_writing_to, leased_after, leased_page,

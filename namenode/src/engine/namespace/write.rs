@@ -10,6 +10,7 @@ pub(crate) mod flush;
 pub(crate) mod lease;
 pub(crate) mod lease_recovery;
 pub(crate) mod open_block;
+pub(crate) mod patch;
 pub(crate) mod permissions;
 pub(crate) mod pipeline_recovery;
 mod spare;

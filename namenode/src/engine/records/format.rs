@@ -9,8 +9,8 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 /// The oldest version that this release writes.
 pub(crate) const BASELINE: u32 = 4;
-/// The version that adds history, S3 versions, the records `clock`, `history` and `self_formatted`, and the
-/// commands of feature level 14 that keep data private.
+/// The version that adds history, S3 versions, patches, locks, the records `clock`, `history` and `self_formatted`, and
+/// the commands of feature level 14 that keep data private.
 pub(crate) const SAFE_DEFAULTS: u32 = 5;
 /// The newest version that this release reads.
 pub(crate) const NEWEST: u32 = SAFE_DEFAULTS;
@@ -40,7 +40,9 @@ pub(crate) fn raise(set: &mut WriteSet<'_>, needed: u32) -> Result<(), StoreErro
 pub(crate) fn of_record(table: Table, key: &[u8]) -> Option<u32> {
     match table {
         Table::Meta => of_meta(key),
-        Table::Past | Table::PastOf | Table::PastQueue | Table::Versions => Some(SAFE_DEFAULTS),
+        Table::Past | Table::PastOf | Table::PastQueue | Table::Versions | Table::Locks => {
+            Some(SAFE_DEFAULTS)
+        }
         Table::Stripes => matches!(key.first(), Some(0..=3)).then_some(BASELINE),
         Table::Xattrs => match key.get(size_of::<u64>()..)?.strip_prefix(b"system.") {
             None | Some(b"lifecycle" | b"s3.cors" | b"s3.parts" | b"s3.public") => Some(BASELINE),

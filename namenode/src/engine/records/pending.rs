@@ -2,7 +2,7 @@
 //! there.
 //!
 //! A shared write, which allows other writers of its path, is stored under a special [`key`] that no file name can
-//! equal. So are multipart uploads and their parts.
+//! equal. So are multipart uploads, their parts, and patches.
 //!
 //! The layout is documented in [`names`](super::names).
 
@@ -23,6 +23,9 @@ pub(crate) const INDEXED_UPLOADS: &str = "\u{1}~";
 
 /// Returns the name under which the write `inode` of the file `name` is stored in this table.
 pub(crate) fn key<'n>(name: &'n str, write: &PendingWrite, inode: InodeId) -> Cow<'n, str> {
+    if let Some(patched) = &write.patched {
+        return format!("\0patch {}", patched.inode_id).into();
+    }
     match write.object.as_ref().and_then(|object| object.kind.as_ref()) {
         Some(Kind::Upload(upload)) if upload.bucket_id != 0 => {
             format!("{INDEXED_UPLOADS}{:016x}", inode.0).into()

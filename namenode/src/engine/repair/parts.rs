@@ -195,6 +195,8 @@ impl Parts {
             | Change::Trash(_)
             | Change::ExpireTrash(_)
             | Change::Concat(_)
+            | Change::BeginPatch(_)
+            | Change::SetLocks(_)
             | Change::AllocateBlock(_)
             | Change::CommitBlocks(_)
             | Change::Complete(_)

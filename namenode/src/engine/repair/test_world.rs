@@ -384,6 +384,7 @@ impl World {
             sequence,
             answered_below: sequence,
             ignores_quotas: false,
+            fence: None,
         };
         let command = Command {
             time_ms: 1,

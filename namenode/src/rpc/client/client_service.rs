@@ -13,6 +13,7 @@ use super::files::Files;
 use super::history::History;
 use super::lifecycles::Lifecycles;
 use super::locate::Locator;
+use super::locks::Locks;
 use super::write::Writes;
 use crate::audit::{AuditLog, AuditPaths};
 use crate::callers::Callers;
@@ -43,6 +44,7 @@ pub(in crate::rpc) struct ClientApi {
     pub(super) files: Arc<Files>,
     lifecycles: Lifecycles,
     history: History,
+    locks: Locks,
 }
 
 impl ClientApi {
@@ -63,6 +65,7 @@ impl ClientApi {
             files: Arc::clone(&parts.files),
             lifecycles: Lifecycles(leader.driver.clone()),
             history: History::new(leader),
+            locks: Locks::new(leader),
         }
     }
 
@@ -178,6 +181,9 @@ calls! {
     CommitBlocks writes.commit_blocks CommitBlocksRequest CommitBlocksResponse [];
     Complete writes.complete CompleteRequest CompleteResponse [inode_id];
     Concat writes.concat ConcatRequest ConcatResponse [target sources];
+    BeginPatch writes.begin_patch BeginPatchRequest BeginPatchResponse [path];
+    SetLocks locks.set_locks SetLocksRequest SetLocksResponse [];
+    TestLock locks.test_lock TestLockRequest TestLockResponse [];
     RecoverBlock writes.recover_block RecoverBlockRequest RecoverBlockResponse [];
     Flush writes.flush FlushRequest FlushResponse [inode_id];
     Append writes.append AppendRequest AppendResponse [path];

@@ -5,6 +5,7 @@ pub(in crate::rpc) mod append;
 mod concat;
 pub(in crate::rpc) mod lease_takeover;
 mod min_replication;
+mod patch;
 mod pipeline_recovery;
 pub(in crate::rpc) mod placement;
 
@@ -372,7 +373,7 @@ impl Writes {
         // Any client may call this, so track a lease only if the client has an open file.
         let is_known = self.cluster_state.leases().renew_known(client, self.cluster_state.now());
         let writes =
-            |tables: &dyn crate::engine::tables::Tables| Ok(view::writes_anything(tables, client)?);
+            |tables: &dyn crate::engine::tables::Tables| Ok(view::has_lease(tables, client)?);
         if !is_known && self.driver.read(writes).await? {
             self.cluster_state.leases().renew(client, self.cluster_state.now());
         }

@@ -165,6 +165,7 @@ impl Pipelines {
             sequence: 1,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         };
         command.targets = self.reach_minimum(inode, block, command.targets).await?;
         let outcome = self.driver.propose_hadoop(

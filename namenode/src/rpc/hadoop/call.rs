@@ -182,5 +182,6 @@ fn request_id(origin: &Origin, call: &Call) -> Option<RequestId> {
         sequence: (u64::from(call.id.number.cast_unsigned()) + 1) << 32 | u64::from(content),
         answered_below: 0,
         ignores_quotas: false,
+        fence: None,
     })
 }

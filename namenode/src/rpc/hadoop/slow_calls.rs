@@ -154,6 +154,7 @@ mod tests {
             sequence: 1,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         }
     }
 

@@ -43,6 +43,7 @@ async fn damaged_stripe(driver: &Driver) -> InodeId {
             sequence,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         };
         let caller = wire::Caller { superuser: true, ..wire::Caller::default() };
         driver.propose(Some(RequestContext { request, caller }), change).await.unwrap()

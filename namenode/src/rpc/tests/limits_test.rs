@@ -66,6 +66,7 @@ async fn changes_need_a_request_id_of_a_client() {
         sequence: 1,
         answered_below: 0,
         ignores_quotas: false,
+        fence: None,
     };
     for request in [None, Some(bad)] {
         let mkdir = wire::MkdirRequest {

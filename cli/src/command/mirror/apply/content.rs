@@ -142,8 +142,8 @@ impl<S: Site> Update<'_, S> {
         target.change(&note, Change::Delete).await.map(|()| true)
     }
 
-    /// Clones the previous pass's copy of `origin` to `slot`, and extends or truncates it. Returns the result if it has
-    /// the wanted digest. Otherwise leaves a link, so that a later attempt does not repeat the guess.
+    /// Clones the previous pass's copy of `origin` to `slot`, and extends, truncates or patches it. Returns the result
+    /// if it has the wanted digest. Otherwise leaves a link, so that a later attempt does not repeat the guess.
     async fn adapt_clone(
         &self,
         slot: &str,
@@ -165,6 +165,13 @@ impl<S: Site> Update<'_, S> {
         let from = format!("{}{path}", self.trees.wanted);
         if (copy.is_open || copy.size != wanted.size)
             && let Some(bytes) = target.fill(slot, source, &from).await?
+        {
+            self.counts.bytes.update(|count| count + bytes);
+            copy = target.require(slot).await?;
+        }
+        if copy.content != wanted.content
+            && wanted.is_large()
+            && let Some(bytes) = target.patch(slot, source, &from).await?
         {
             self.counts.bytes.update(|count| count + bytes);
             copy = target.require(slot).await?;

@@ -424,6 +424,22 @@ impl Site for Model {
         Ok(Some(copied as u64))
     }
 
+    async fn patch(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<u64>> {
+        round_trip().await;
+        self.step()?;
+        let (wanted, Ok(bytes)) = (source.bytes(from)?, self.bytes(path)) else { return Ok(None) };
+        let changed = wanted.iter().zip(&bytes).filter(|(new, old)| new != old).count();
+        let is_open = self.live.borrow().node(path).is_none_or(|node| node.is_open);
+        if is_open || wanted.len() != bytes.len() || changed > wanted.len() / 2 {
+            return Ok(None);
+        }
+        let mut live = self.live.borrow_mut();
+        let value = live.get(path).unwrap();
+        (value.data, value.time) = (Data::File(wanted), value.time + 1000);
+        self.written.update(|count| count + changed);
+        Ok(Some(changed as u64))
+    }
+
     async fn clone_file(&self, path: &str, from: &str) -> Outcome<bool> {
         round_trip().await;
         self.step()?;

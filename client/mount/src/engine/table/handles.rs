@@ -1,5 +1,7 @@
 //! File handles, and the life of a draft from its first write to its commit or loss.
 
+use std::collections::BTreeSet;
+
 use rustix::io::Errno;
 
 use super::Table;
@@ -28,8 +30,6 @@ pub struct Opened {
     pub handle: u64,
     /// Whether the kernel's pages of the file are still valid.
     pub keep_cache: bool,
-    /// Whether the kernel's attributes of the file must be invalidated.
-    pub changed: bool,
 }
 
 /// Whether the file still has the bytes that a handle has read, apart from this mount's own writes.
@@ -53,6 +53,8 @@ pub(crate) struct Handle {
     /// The first failure, which every later operation repeats.
     pub(crate) health: Outcome,
     pub(crate) view: View,
+    /// The thread that opened it, or 0 if that is unknown.
+    opener: u32,
 }
 
 impl Handle {
@@ -100,12 +102,19 @@ impl Table {
         let handle = self.next_number();
         let inode = self.get_mut(ino)?;
         inode.handles.push(handle);
-        let changed = std::mem::take(&mut inode.is_cache_outdated);
+        let keep_cache = inode.outdated_pages().is_none();
         self.handles.insert(
             handle,
-            Handle { ino, is_writable, is_outdated: false, health: Ok(()), view: View::Current },
+            Handle {
+                ino,
+                is_writable,
+                is_outdated: false,
+                health: Ok(()),
+                view: View::Current,
+                opener: 0,
+            },
         );
-        Ok(Opened { handle, keep_cache: !changed, changed })
+        Ok(Opened { handle, keep_cache })
     }
 
     /// Returns whether `ino` has exactly one handle.
@@ -197,7 +206,60 @@ impl Table {
 
     /// Makes the next `open` drop the kernel's pages.
     pub(crate) fn outdate_cache(&mut self, ino: u64) {
-        self.inodes.entry(ino).and_modify(|inode| inode.is_cache_outdated = true);
+        self.inodes.entry(ino).and_modify(|inode| inode.outdations += 1);
+    }
+
+    /// Records that the kernel has dropped the pages that were outdated at `mark`.
+    pub(crate) fn note_dropped_pages(&mut self, ino: u64, mark: u64) {
+        if let Some(inode) = self.inodes.get_mut(&ino) {
+            inode.dropped_outdations = inode.dropped_outdations.max(mark);
+        }
+    }
+
+    pub(crate) fn note_opener(&mut self, handle: u64, thread: u32) {
+        self.handles.entry(handle).and_modify(|handle| handle.opener = thread);
+    }
+
+    /// Returns the handles of `ino` that predate another client's change, and the threads that opened them.
+    pub(crate) fn outdated_handles(&self, ino: u64) -> Vec<(u64, u32)> {
+        let all = self.inodes.get(&ino).into_iter().flat_map(|inode| &inode.handles);
+        let outdated = |handle: &u64| {
+            let it = self.handles.get(handle)?;
+            (it.is_outdated || it.view != View::Current).then_some((*handle, it.opener))
+        };
+        all.filter_map(outdated).collect()
+    }
+
+    /// Lets `handle` go on with `version`, if that is still the latest one.
+    pub(crate) fn make_current(&mut self, handle: u64, version: Version) {
+        if let Some(handle) = self.handles.get_mut(&handle)
+            && self.inodes.get(&handle.ino).is_some_and(|inode| inode.stored.version == version)
+        {
+            (handle.is_outdated, handle.view) = (false, View::Current);
+        }
+    }
+
+    /// Makes all handles of `ino` fail to read and write, because nobody knows its latest version.
+    pub(crate) fn note_lost_track(&mut self, ino: u64) {
+        self.outdate_cache(ino);
+        for handle in self.handles.values_mut().filter(|it| it.ino == ino) {
+            (handle.is_outdated, handle.view) = (true, View::Rewritten);
+        }
+    }
+
+    /// Forgets a draft that holds nothing that a program has written.
+    pub(crate) fn drop_draft(&mut self, ino: u64) {
+        self.inodes.entry(ino).and_modify(|inode| inode.draft = None);
+    }
+
+    pub(crate) fn is_written(&self, ino: u64) -> bool {
+        let is_writable = |handle| self.handles.get(handle).is_some_and(|it| it.is_writable);
+        self.get(ino).is_ok_and(|inode| inode.handles.iter().any(is_writable))
+    }
+
+    /// Returns the inodes that are open for writing.
+    pub(crate) fn written_inodes(&self) -> BTreeSet<u64> {
+        self.handles.values().filter(|it| it.is_writable).map(|it| it.ino).collect()
     }
 
     /// Records the result of a commit.
@@ -207,13 +269,19 @@ impl Table {
         inode.draft = inode.extent().committed(stored.version.size);
         inode.stored.clone_from(&stored);
         inode.touch(at);
-        if inode.presence == Presence::New {
+        self.note_visible(ino, at);
+        self.refresh(ino, stored, at)
+    }
+
+    /// Records that other clients can see `ino`.
+    pub(crate) fn note_visible(&mut self, ino: u64, at: Moment) {
+        if let Some(inode) = self.inodes.get_mut(&ino).filter(|it| it.presence == Presence::New) {
             inode.presence = Presence::Listed;
+            inode.touch(at);
             if let Some(parent) = self.parent(ino) {
                 self.touch(parent, at);
             }
         }
-        self.refresh(ino, stored, at)
     }
 
     /// Drops the draft. All writable handles fail, because the kernel writes mapped pages through any of them.
@@ -221,7 +289,6 @@ impl Table {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let is_reverted = inode.is_being_rewritten();
         inode.draft = None;
-        inode.is_cache_outdated = true;
         inode.touch(at);
         if inode.presence == Presence::New {
             self.moved(ino, None, Presence::Listed, at);

@@ -133,6 +133,27 @@ impl ClientService for Shared {
         self.answer(Call::Append(request.clone()), || self.append(&request)).await
     }
 
+    async fn begin_patch(
+        &self,
+        _request: Request<wire::BeginPatchRequest>,
+    ) -> Answered<wire::BeginPatchResponse> {
+        Err(Status::unimplemented("tests with the real namenode ask for this"))
+    }
+
+    async fn set_locks(
+        &self,
+        _request: Request<wire::SetLocksRequest>,
+    ) -> Answered<wire::SetLocksResponse> {
+        Err(Status::unimplemented("tests with the real namenode ask for this"))
+    }
+
+    async fn test_lock(
+        &self,
+        _request: Request<wire::TestLockRequest>,
+    ) -> Answered<wire::TestLockResponse> {
+        Err(Status::unimplemented("tests with the real namenode ask for this"))
+    }
+
     async fn abandon(
         &self,
         request: Request<wire::AbandonRequest>,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use doldam_client::history::{ChangeFilter, RestoreEvent, RestoreOptions, When};
 use doldam_client::{
-    AclChange, Client, ClientConfig, ClientError, ConcatOptions, EntryChange, FileDigest,
+    AclChange, Client, ClientConfig, ClientError, ConcatOptions, EntryChange, FileDigest, Patch,
     Permissions, PinnedPath, PolicyChange, SnapshotSchedule, XattrMode,
 };
 use doldam_namenode::engine::namespace::access::Operation::*;
@@ -34,6 +34,7 @@ const ROWS: &[Row] = &[
     ("Create/overwrite", File, &[Overwrite]),
     ("Create/if unchanged", File, &[Overwrite, CompareDigest]),
     ("Append", File, &[Append]),
+    ("BeginPatch", File, &[Append, Read]),
     ("Concat", File, &[Append, Overwrite]),
     ("Concat/source", File, &[Delete, CompareDigest]),
     ("Rename", Directory, &[Rename]),
@@ -80,10 +81,11 @@ const ROWS: &[Row] = &[
     ("ChangeObject/upload over", File, &[Overwrite]),
 ];
 
-/// These need the caller's own lease, concern only the caller, or change and reveal nothing.
+/// These need the caller's own lease, concern only the caller, or change and reveal nothing. Locks name an inode, and
+/// the namenode's own tests check their rule.
 const WITHOUT_PATH: &str = "AllocateBlock CommitBlocks Complete RecoverBlock Flush Abandon RenewLease ListTrash \
                             ListUserQuotas ListErasurePolicies ListUploads ListParts ReportBadReplica Hello \
-                            ListLifecycles ListSchedules HistoryStatus";
+                            ListLifecycles ListSchedules HistoryStatus SetLocks TestLock";
 
 async fn call(name: &str, trial: &Trial<'_>) -> Outcome {
     let Trial { client, path, other, .. } = trial;
@@ -107,6 +109,7 @@ async fn call(name: &str, trial: &Trial<'_>) -> Outcome {
             write(client.create(path).replacing(FileDigest(blake3::hash(b"").into()))).await,
         ),
         "Append" => outcome(async { client.append(path).open().await?.close().await }.await),
+        "BeginPatch" => outcome(patch(client, path).await),
         "Concat" => outcome(concat(trial, path, other).await),
         "Concat/source" => outcome(concat(trial, other, path).await),
         "Rename" => outcome(client.rename(path, format!("{path}2"), false).await),
@@ -219,6 +222,13 @@ async fn every_call_follows_the_table() {
     let names =
         declared().into_iter().filter_map(name).chain(["Explain", "Fsck"].map(str::to_owned));
     check(names.collect(), ROWS, WITHOUT_PATH, call).await;
+}
+
+async fn patch(client: &Client, path: &str) -> Result<(), ClientError> {
+    let base = client.open(path).await?;
+    let mut patch = Patch::new(&std::env::temp_dir(), base.status().length).await?;
+    patch.write_at(0, "x".into()).await?;
+    client.begin_patch(path, &base, &patch).await?.commit(&mut patch).await.map(drop)
 }
 
 /// Concatenates without restricting the target, which only its owner could do.

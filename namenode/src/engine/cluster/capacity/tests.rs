@@ -57,6 +57,7 @@ impl World {
             sequence,
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         });
         let caller = user.map(|user| wire::Caller {
             user: user.to_owned(),

@@ -43,6 +43,9 @@ pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
         let versioned = record.versioning.is_some().into();
         return DirectoryTotals { directories: 1, versioned, ..DirectoryTotals::default() };
     };
+    if file.pending.as_ref().is_some_and(|write| write.patched.is_some()) {
+        return DirectoryTotals::default();
+    }
     let is_visible = is_visible(file);
     // A multipart upload counts as one name, and each of its bytes once.
     let (is_part, uncounted) = match file.pending.as_ref().and_then(object::state) {

@@ -122,9 +122,13 @@ pub(super) fn drop_a_version(txn: &mut Transaction<'_>, file: InodeId) -> Result
     if row.is_none() {
         row = past::first_of_inode(&txn.set, file, 0, is_version)?;
     }
-    let Some(row) = row else { return Ok(()) };
-    note_eviction(counters(txn), &row);
-    remove(txn, &row)
+    row.map_or(Ok(()), |row| evict(txn, &row))
+}
+
+/// Removes a version that gives way to later ones of its file.
+pub(super) fn evict(txn: &mut Transaction<'_>, row: &PastRecord) -> Result<(), StoreError> {
+    note_eviction(counters(txn), row);
+    remove(txn, row)
 }
 
 /// Removes a row, and releases what it keeps.

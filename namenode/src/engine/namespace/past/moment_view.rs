@@ -3,7 +3,8 @@
 //! Names, contents and the permissions of directories are those of the moment. All else is current: the attributes of
 //! files that were not rewritten since, and the content summaries, which callers must ignore. A file that was open at
 //! the moment has the content with which it was closed. If the version before an append was evicted, the file has
-//! its next surviving content, which begins with the same bytes.
+//! its next surviving content, which begins with the same bytes. A [thinned](super::thinning) version is replaced by
+//! the previous one.
 
 use std::ops::Bound;
 
@@ -36,7 +37,13 @@ impl<'t> MomentView<'t> {
     /// later, and may outlive its blocks, so only the rows count.
     fn next_version(&self, file: InodeId) -> Result<Option<u64>, StoreError> {
         let is_version = |row: &PastRecord| row.cause() == PastCause::Rewritten;
-        Ok(past::first_of_inode(self.tables, file, self.stamp, is_version)?.map(|row| row.stamp))
+        match past::first_of_inode(self.tables, file, self.stamp, is_version)? {
+            Some(row) if row.thinned_to > self.stamp => {
+                let previous = past::version_before(self.tables, file, row.stamp)?;
+                Ok(Some(if previous == 0 { row.stamp } else { previous }))
+            }
+            row => Ok(row.map(|row| row.stamp)),
+        }
     }
 
     /// Returns that version, or else the file's current state.

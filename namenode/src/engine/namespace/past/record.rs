@@ -8,7 +8,7 @@ use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::wire::{Ending, InodeRecord, PastAccess, PastCause, PastRecord, Stamps};
 use doldam_runtime::planted::{Safeguard, is_off};
 
-use super::{clock, counters, ending, exemption, expiry, is_on, named_by, stamps};
+use super::{clock, counters, ending, exemption, expiry, is_on, named_by, stamps, thinning};
 use crate::engine::namespace::attributes::usage::{has_same_access, listed_in, own};
 use crate::engine::namespace::changed_inodes::ChangedInodes;
 use crate::engine::namespace::transaction::Transaction;
@@ -42,9 +42,12 @@ pub(in crate::engine::namespace) fn settle(
         };
         if has_changed {
             let versions = stamps(change.after).versions;
+            let replication = change.after.file.as_ref().map_or(0, |file| file.replication);
             inode.store(txn);
             if versions > VERSIONS_MAX {
                 expiry::drop_a_version(txn, id)?;
+            } else if txn.patched_bytes.is_some() {
+                thinning::thin(txn, id, replication)?;
             }
         }
     }
@@ -132,6 +135,7 @@ impl Change<'_, '_> {
     fn note_rewrite(&mut self, before: &InodeRecord, kept: u64) -> Result<(), StoreError> {
         let file = before.file.as_ref();
         let cut = file.map_or(0, |file| file.length.saturating_sub(kept));
+        let cut = cut.max(self.txn.patched_bytes.unwrap_or(0));
         let space = cut.saturating_mul(file.map_or(0, |file| file.replication.into()));
         let stamp = clock::stamp(self.txn)?;
         // An append loses nothing, so its row lasts only if the previous one is an hour old.
@@ -238,6 +242,8 @@ impl Change<'_, '_> {
             space,
             length: before.file.as_ref().map_or(0, |file| file.length),
             access: before.file.is_none().then(|| access_of(before)),
+            is_patch: self.txn.patched_bytes.is_some(),
+            thinned_to: 0,
         };
         past::put(&mut self.txn.set, &row);
         let counters = counters(self.txn);

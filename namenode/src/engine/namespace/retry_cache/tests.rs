@@ -20,6 +20,7 @@ fn command(sequence: u64, answered_below: u64, time_ms: u64, change: Change) -> 
         sequence,
         answered_below,
         ignores_quotas: false,
+        fence: None,
     };
     Command { time_ms, request: Some(request), change: Some(change), ..Command::default() }
 }
@@ -74,6 +75,7 @@ fn an_invalid_request_id_is_refused() {
         sequence: 3,
         answered_below: 3,
         ignores_quotas: false,
+        fence: None,
     };
     for (field, request) in [
         ("request.client_id", RequestId { client_id: "x".into(), ..good.clone() }),
@@ -135,6 +137,7 @@ fn an_abandoned_request_has_no_effect_after_a_later_one_was_applied() {
         sequence: 1,
         answered_below: 1,
         ignores_quotas: false,
+        fence: None,
     };
     world.run(Command { request: Some(other), ..late }).unwrap();
 }

@@ -117,6 +117,7 @@ impl World {
             sequence: *sequence,
             answered_below: *sequence,
             ignores_quotas: false,
+            fence: None,
         };
         Command {
             time_ms: self.time_ms,
@@ -289,6 +290,7 @@ impl World {
             Table::PastOf,
             Table::PastQueue,
             Table::Versions,
+            Table::Locks,
         ] {
             assert!(self.tables.entries(table).is_empty(), "{table:?} is not empty");
         }

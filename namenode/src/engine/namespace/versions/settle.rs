@@ -1,11 +1,13 @@
 //! Examines the inodes that a command has changed. It gives each file that arrives in a bucket with versioning its id
 //! and its lock, and refuses what would change a version.
 
+use doldam_proto::FsError;
+use doldam_proto::error::Cause;
 use doldam_proto::id::InodeId;
 use doldam_proto::limits::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use doldam_proto::object::VersionPath;
 use doldam_proto::wire::outcome::Kind;
-use doldam_proto::wire::{InodeRecord, ObjectVersion};
+use doldam_proto::wire::{FileRecord, InodeRecord, ObjectVersion};
 
 use super::{Spot, bucket, id_of, is_exempt, is_hidden, locks, next_id, refusal, retire};
 use crate::engine::namespace::attributes::usage::{listed_in, shown_in};
@@ -32,8 +34,7 @@ pub(in crate::engine::namespace) fn settle(
             continue;
         }
         if let Some(before) = before.as_ref().filter(|before| listed_in(before).is_some()) {
-            locks::check(txn, id, before, after)?;
-            check_rewrite(txn, id, before, after)?;
+            check_change(txn, id, before, after)?;
         }
         if listed_in(after).is_some() {
             label(txn, id, before.as_deref(), InodeRecord::clone(after))?;
@@ -45,6 +46,35 @@ pub(in crate::engine::namespace) fn settle(
         completed.version_id = id_of(&inodes::require(&txn.set, InodeId(status.inode_id))?);
     }
     Ok(())
+}
+
+/// Refuses a patch of the closed file `record` if it would be refused at its end.
+pub(in crate::engine::namespace) fn check_patch(
+    txn: &Transaction<'_>,
+    id: InodeId,
+    record: &InodeRecord,
+) -> Result<(), NamespaceError> {
+    if txn.counters.last_version == 0 {
+        return Ok(());
+    }
+    let patched = InodeRecord { file: Some(FileRecord::default()), ..record.clone() };
+    check_change(txn, id, record, &patched)
+}
+
+fn check_change(
+    txn: &Transaction<'_>,
+    id: InodeId,
+    before: &InodeRecord,
+    after: &InodeRecord,
+) -> Result<(), NamespaceError> {
+    let mut checked =
+        locks::check(txn, id, before, after).and_then(|()| check_rewrite(txn, id, before, after));
+    if let Err(NamespaceError::Refused(FsError::NotAllowed { cause, .. })) = &mut checked
+        && is_rewritten(before, after)
+    {
+        *cause = Some(Cause::Version);
+    }
+    checked
 }
 
 pub(super) fn is_closed(record: &InodeRecord) -> bool {

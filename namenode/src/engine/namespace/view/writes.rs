@@ -419,39 +419,6 @@ fn node_ids(nodes: &[u32]) -> Vec<NodeId> {
     nodes.iter().map(|node| NodeId(*node)).collect()
 }
 
-/// Returns up to `max` clients that hold a lease, in id order, starting after `after` if given. The namenode, which
-/// holds the leases of files in recovery, is not included.
-///
-/// # Errors
-/// If the store fails.
-pub fn lease_holders(
-    tables: &dyn Tables,
-    after: Option<ClientId>,
-    max: usize,
-) -> Result<Vec<ClientId>, StoreError> {
-    let mut found = Vec::new();
-    let mut last = after.or(Some(NAMENODE));
-    while found.len() < max {
-        let Some(client) = leases::next_client(tables, last)? else { break };
-        found.push(client);
-        last = Some(client);
-    }
-    Ok(found)
-}
-
-/// Whether `client` holds a lease on any file.
-///
-/// # Errors
-/// If the store fails.
-pub fn writes_anything(tables: &dyn Tables, client: ClientId) -> Result<bool, StoreError> {
-    let mut any = false;
-    leases::scan(tables, client, &mut |_| {
-        any = true;
-        BREAK
-    })?;
-    Ok(any)
-}
-
 /// The position of a search through all leases.
 ///
 /// The namenode's own leases come last. So a search also finds the files that enter lease recovery meanwhile.
@@ -579,9 +546,14 @@ fn is_open_on(block: &BlockRecord, node: u32) -> bool {
 fn from_write(tables: &dyn Tables, write: Write) -> Result<WriteView, NamespaceError> {
     let wrong = || damaged(Table::Inodes, format!("the writer of {} has no id", write.id));
     let client = ClientId::from_slice(&write.pending.client_id).ok_or_else(wrong)?;
+    let patched = write.pending.patched.as_ref().map(|file| InodeId(file.inode_id));
+    let path = match patched.zip(patched.map(|id| inodes::get(tables, id)).transpose()?.flatten()) {
+        Some((id, record)) => ascend(tables, id, &record)?,
+        None => ascend(tables, write.id, &write.inode)?,
+    };
     Ok(WriteView {
         inode: write.id,
-        path: ascend(tables, write.id, &write.inode)?.display_path(),
+        path: path.display_path(),
         client,
         replication: write.file.replication,
         block_bytes: write.file.block_bytes,

@@ -10,7 +10,7 @@ use doldam_proto::wire::{
     AllocateBlockCommand, AllocateOutcome, BlockRecord, CommitBlocksCommand, Done,
 };
 
-use super::lease::{Write, require_write};
+use super::lease::{Write, require_blocks};
 use super::open_block::{
     VisibleContent, committed, drop_all, floor, in_progress, newest, promoted, seen_of_commit,
 };
@@ -20,6 +20,7 @@ use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::erasure::stripe;
 use crate::engine::namespace::object::part::start_of;
 use crate::engine::namespace::resolve::ascend;
+use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, blocks, damaged, inodes};
 use crate::engine::tables::Table;
@@ -33,11 +34,17 @@ pub(crate) fn allocate(
     txn: &mut Transaction<'_>,
     command: &AllocateBlockCommand,
 ) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(txn, command.inode_id)?;
+    let mut write = require_blocks(txn, command.inode_id)?;
     commit_and_store_reach(txn, &mut write, &command.commits)?;
     let index = command.index;
     if index >= FILE_BLOCKS_MAX {
         let why = format!("{index} must be less than {FILE_BLOCKS_MAX}; use a larger block size");
+        return Err(FsError::InvalidArgument { field: "index".to_owned(), why }.into());
+    }
+    if let Some(patch) = &write.pending.patched
+        && u64::from(index) * write.file.block_bytes >= patch.length
+    {
+        let why = format!("{index} lies beyond the end of a file of {} bytes", patch.length);
         return Err(FsError::InvalidArgument { field: "index".to_owned(), why }.into());
     }
     let replaced = command.replaces_block_id;
@@ -70,7 +77,9 @@ pub(crate) fn allocate(
     }
     check_targets(txn, "targets", &command.targets)?;
     let wanted = write.file.replication;
-    txn.space_needed = Some((InodeId(write.inode.parent_id), u64::from(wanted)));
+    if write.pending.patched.is_none() {
+        txn.space_needed = Some((InodeId(write.inode.parent_id), u64::from(wanted)));
+    }
     txn.rewrites_tail = txn.counters.past.is_some()
         && command.commits.is_empty()
         && u64::from(index) * write.file.block_bytes < write.pending.least_length
@@ -89,7 +98,7 @@ pub(crate) fn commit_blocks(
     txn: &mut Transaction<'_>,
     command: &CommitBlocksCommand,
 ) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(txn, command.inode_id)?;
+    let mut write = require_blocks(txn, command.inode_id)?;
     commit_and_store_reach(txn, &mut write, &command.commits)?;
     Ok(Kind::Done(Done {}))
 }
@@ -283,6 +292,20 @@ pub(crate) fn move_to(
     blocks::put(&mut txn.set, target.id, index, &after);
     block_owners::put(&mut txn.set, BlockId(after.block_id), target.id, index);
     replica_index::update(txn, Some(before), Some(&after))
+}
+
+/// Takes a visible block from its file. It is removed, unless a snapshot or history needs it.
+pub(super) fn discard_block(
+    txn: &mut Transaction<'_>,
+    file: &Write,
+    index: u32,
+    block: &BlockRecord,
+) -> Result<(), NamespaceError> {
+    if copy_on_write::may_keep(txn) {
+        Ok(copy_on_write::detach_block(txn, file, index, block)?)
+    } else {
+        remove(txn, file.id, index, block)
+    }
 }
 
 /// Removes a block and deletes its replicas. A member of a stripe is kept as long as the stripe.

@@ -10,8 +10,8 @@ use doldam_proto::wire::{
 
 use super::block::commit_all;
 use super::content::{Content, Purpose, settle};
-use super::lease::{Write, release, require_write};
-use super::permissions;
+use super::lease::{Write, release, require_blocks};
+use super::{patch, permissions};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
@@ -27,8 +27,11 @@ pub(crate) fn complete(
     txn: &mut Transaction<'_>,
     command: &CompleteCommand,
 ) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(txn, command.inode_id)?;
+    let mut write = require_blocks(txn, command.inode_id)?;
     commit_all(txn, &mut write, &command.commits)?;
+    if let Some(patched) = &write.pending.patched {
+        return patch::complete(txn, &write, patched, command.length);
+    }
     check_length(&write, command.length)?;
     let end = command.object.as_deref();
     object::gather(txn, &write, end)?;

@@ -15,14 +15,13 @@ use doldam_proto::wire::{
     CompleteOutcome, ConcatCommand, ConcatFile, FileRecord, InodeRecord, PendingWrite,
 };
 
-use super::block::{commit_all, move_to, remove};
+use super::block::{commit_all, discard_block, move_to};
 use super::content::{Content, Purpose, settle};
 use super::create::lease_held;
 use super::lease::{Write, abort_write, require_write};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{not_found, parse, place};
-use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::delete::unlink;
 use crate::engine::namespace::tree::link;
@@ -138,11 +137,7 @@ fn hand_over(
     })?;
     for (index, before) in moved {
         if let Some(replaced) = blocks::get(&txn.set, target.id, index)? {
-            if copy_on_write::may_keep(txn) {
-                copy_on_write::detach_block(txn, target, index, &replaced)?;
-            } else {
-                remove(txn, target.id, index, &replaced)?;
-            }
+            discard_block(txn, target, index, &replaced)?;
         }
         move_to(txn, write.id, index, &before, target)?;
     }

@@ -18,7 +18,6 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::block_map::replica_index::is_under_replicated;
 use crate::engine::namespace::object::part::start_of;
-use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, blocks, damaged, stripes};
 use crate::engine::tables::{StoreError, Table};
@@ -53,9 +52,8 @@ pub(crate) fn settle(
     let (reader, digest) = read(txn, write, length, purpose)?;
     for (index, before, step) in reader.steps {
         let after = match step {
-            // A snapshot may still need the truncated block.
-            Step::Remove if is_aside(index) && copy_on_write::may_keep(txn) => {
-                copy_on_write::detach_block(txn, write, index, &before)?;
+            Step::Remove if is_aside(index) => {
+                block::discard_block(txn, write, index, &before)?;
                 continue;
             }
             Step::Remove => {

@@ -12,8 +12,8 @@ use doldam_proto::wire::{
 
 use super::lease_recovery;
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::object;
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::{locks, object};
 use crate::engine::records::{BREAK, CONTINUE, damaged, inodes, leases, pending, upload_keys};
 use crate::engine::tables::{Table, Tables};
 
@@ -31,12 +31,23 @@ pub(crate) struct Write {
 
 /// Returns the write of `inode`, or fails with `LeaseLost` unless this command's client holds its lease.
 pub(crate) fn require_write(txn: &Transaction<'_>, inode: u64) -> Result<Write, NamespaceError> {
+    let write = require_blocks(txn, inode)?;
+    // A patch never becomes a file.
+    if write.pending.patched.is_some() {
+        Err(FsError::LeaseLost { inode }.into())
+    } else {
+        Ok(write)
+    }
+}
+
+/// Like [`require_write`], but also accepts a patch.
+pub(super) fn require_blocks(txn: &Transaction<'_>, inode: u64) -> Result<Write, NamespaceError> {
     let write = require_lease(txn, inode)?;
     // Its client need not have the permission to create a file where a spare block is held.
     if write.pending.is_spare { Err(FsError::LeaseLost { inode }.into()) } else { Ok(write) }
 }
 
-/// Like [`require_write`], but also accepts a write that holds a spare block.
+/// Like [`require_blocks`], but also accepts a write that holds a spare block.
 pub(super) fn require_lease(txn: &Transaction<'_>, inode: u64) -> Result<Write, NamespaceError> {
     let client = txn.client()?;
     match find_write(&txn.set, InodeId(inode))? {
@@ -66,7 +77,7 @@ pub(crate) fn abandon(
     Ok(Kind::Done(Done {}))
 }
 
-/// Ends one batch of the writes of a client whose lease expired, and reports whether more remain.
+/// Ends one batch of the writes and locks of a client whose lease expired, and reports whether more remain.
 pub(crate) fn expire(
     txn: &mut Transaction<'_>,
     command: &ExpireLeaseCommand,
@@ -94,6 +105,7 @@ pub(crate) fn expire(
         let write = find_write(&txn.set, *inode)?.ok_or_else(none)?;
         end(txn, write)?;
     }
+    more |= locks::expire(txn, client, EXPIRED_WRITES_MAX)?;
     Ok(Kind::Garbage(GarbageOutcome { more, items: writes.len() as u32 }))
 }
 

@@ -174,6 +174,7 @@ impl Site {
             sequence: unique().into(),
             answered_below: 0,
             ignores_quotas: false,
+            fence: None,
         };
         let request = wire::ManageRequest { request: Some(id), change: Some(change) };
         self.client().manage(with_key(key, request)).await.map(drop)

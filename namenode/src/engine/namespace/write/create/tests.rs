@@ -81,8 +81,8 @@ fn a_new_file_is_invisible_and_reserves_its_path() {
     assert_eq!((seen.client, seen.inode), (client_id(1), InodeId(2)));
     assert_eq!((seen.path.as_str(), seen.durability), ("/f", Durability::All));
     assert_eq!(view::lease_holders(&world.tables, None, 9).unwrap(), [client_id(1)]);
-    assert!(view::writes_anything(&world.tables, client_id(1)).unwrap());
-    assert!(!view::writes_anything(&world.tables, client_id(2)).unwrap());
+    assert!(view::has_lease(&world.tables, client_id(1)).unwrap());
+    assert!(!view::has_lease(&world.tables, client_id(2)).unwrap());
 }
 
 #[test]

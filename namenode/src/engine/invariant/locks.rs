@@ -1,0 +1,36 @@
+//! Checks that no two clients hold conflicting locks, and that the indexes of the locks are right.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+
+use super::Findings;
+use crate::engine::records::{CONTINUE, locks};
+use crate::engine::tables::{StoreError, Table, Tables};
+
+pub(super) fn check(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError> {
+    let mut rows = Vec::new();
+    locks::scan(tables, None, &mut |inode, client, record| {
+        rows.push((inode, client, record));
+        CONTINUE
+    })?;
+    let (mut expected, mut counts) = (BTreeMap::new(), BTreeMap::<_, u64>::new());
+    for (index, (inode, client, record)) in rows.iter().enumerate() {
+        expected.insert(locks::client_key(*client, *inode), Vec::new());
+        *counts.entry(locks::user_key(&record.user)).or_default() += record.ranges.len() as u64;
+        let others = rows[index + 1..].iter().take_while(|other| other.0 == *inode);
+        for other in others.flat_map(|other| &other.2.ranges) {
+            let is_shared = |own: &&_| other.overlaps(own);
+            if record.ranges.iter().filter(is_shared).any(|own| own.exclusive || other.exclusive) {
+                found.add(Table::Locks, format!("two clients have locked {other:?} of {inode}"));
+            }
+        }
+    }
+    expected.extend(counts.into_iter().map(|(key, count)| (key, count.to_be_bytes().to_vec())));
+    let mut stored = BTreeMap::new();
+    tables.scan_prefix(Table::Locks, &[], Bound::Included(&[1]), &mut |key, value| {
+        stored.insert(key.to_vec(), value.to_vec());
+        ControlFlow::Continue(())
+    })?;
+    found.compare(Table::Locks, &expected, &stored);
+    Ok(())
+}
