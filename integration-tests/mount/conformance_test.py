@@ -1,7 +1,9 @@
 """Two file system testers: fsx for the contents of a file, and pjdfstest for the POSIX calls."""
 
 import re
+from contextlib import suppress
 from pathlib import Path
+from subprocess import TimeoutExpired
 
 import pytest
 from mounts import ROOT
@@ -19,6 +21,27 @@ def test_fsx(installed, mount, count, settings):
     mount.sh(f'for file in file ~/expected; do "$1" -f ~/fsx.toml -N {count} -S 1 -P ~ $file; done', installed / "fsx")
     # The page cache serves most reads of fsx, so also compare what the cluster has with a local run.
     assert mount.stored("file") == (mount.home / "expected").read_bytes()
+
+
+@pytest.mark.parametrize("count", [500, pytest.param(100_000, marks=[pytest.mark.slow, pytest.mark.timeout(3600)])])
+def test_fsx_with_small_blocks_snapshots_and_erasure_coding(installed, new_cluster, new_mount, count):
+    cluster = new_cluster(racks=["/r1", "/r2", "/r3", "/r4"])
+    mount = new_mount(cluster).start("--block-size", "256KiB")
+    cluster.run("ec", "set", "rs-2-2", mount.remote, "--after", "0s", "--ignore-topology")
+    (mount.home / "fsx.toml").write_text(f"flen = 800000\n{MORE_OPERATIONS}")
+    command = [installed / "fsx", "-f", "fsx.toml", "-N", str(count), "-S", "2", "-P", "."]
+    fsx, snapshots = mount.spawn([*command, "mnt/file"], stdout=None), {}
+    while fsx.poll() is None:
+        name = f"s{len(snapshots)}"
+        cluster.run("snapshot", "create", mount.remote, name)
+        has_file = cluster.records("ls", f"{mount.remote}/.snapshot/{name}")
+        snapshots[name] = has_file and hash(mount.stored(f".snapshot/{name}/file"))
+        with suppress(TimeoutExpired):
+            fsx.wait(5)
+    assert fsx.returncode == mount.spawn([*command, "expected"]).wait() == 0
+    assert mount.stored("file") == (mount.home / "expected").read_bytes()
+    for name, then in snapshots.items():
+        assert not then or hash(mount.stored(f".snapshot/{name}/file")) == then, name
 
 
 GROUPS = "chmod chown ftruncate mkdir open rename rmdir symlink truncate unlink utimensat".split()
