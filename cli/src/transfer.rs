@@ -4,6 +4,7 @@
 //! because it has several blocks in flight itself. Jobs are read from their stream only as fast as they are completed.
 
 pub(crate) mod destination;
+pub(crate) mod fetching;
 pub(crate) mod growth;
 pub(crate) mod links;
 pub(crate) mod new_directory;
@@ -23,9 +24,11 @@ use crate::exit_code::Tally;
 use crate::output::messages::Messages;
 
 /// The default number of slots, which is the number of small files that are transferred concurrently.
-pub(crate) const SLOTS_DEFAULT: usize = 16;
-/// The number of [tiny](Job::is_tiny) files that share a slot.
+const SLOTS_DEFAULT: usize = 16;
+/// The number of tiny files that can share a slot.
 const TINY_PER_SLOT: usize = 4;
+/// The size up to which datanodes pack a file's replicas.
+const TINY_BYTES_MAX: u64 = 64 << 10;
 /// Files of at least this size count as large.
 const LARGE_BYTES_MIN: u64 = 8 << 20;
 /// After this many consecutive files have failed because the cluster is unavailable, the remaining files are not
@@ -34,15 +37,31 @@ const FAILURES_IN_A_ROW_MAX: u64 = 32;
 /// The maximum number of [deferred](Job::is_deferred) jobs in memory. When there are so many, they run early.
 const DEFERRED_MAX: usize = 10_000;
 
+/// How many files are transferred concurrently.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Slots {
+    pub(crate) count: usize,
+    are_shared: bool,
+}
+
+impl Slots {
+    /// Has one slot for each of the `parallel` files that the user allows.
+    pub(crate) fn new(parallel: Option<usize>) -> Self {
+        Self { count: parallel.unwrap_or(SLOTS_DEFAULT), are_shared: false }
+    }
+
+    /// For writes to the cluster. Tiny files mostly wait for syncs, so by default they share their slots.
+    pub(crate) fn for_storing(parallel: Option<usize>) -> Self {
+        // Each may need a local file and a connection.
+        let are_shared = parallel.is_none() && doldam_runtime::descriptors::limit() >= 512;
+        Self { are_shared, ..Self::new(parallel) }
+    }
+}
+
 /// One file to transfer.
 pub(crate) trait Job {
     /// Returns the file's size, if it is known.
     fn bytes(&self) -> Option<u64>;
-
-    /// Returns whether the job mostly waits for syncs and needs few resources, so that it can share a slot.
-    fn is_tiny(&self) -> bool {
-        false
-    }
 
     /// Returns whether the job runs after the others, and never at the same time as one of them. This keeps a new
     /// symbolic link from redirecting a write whose path was already checked.
@@ -66,7 +85,7 @@ pub(crate) trait Job {
 /// Returns the error of `report`.
 pub(crate) async fn run_all<J, T, F>(
     messages: &Messages,
-    slots: usize,
+    slots: Slots,
     jobs: impl Stream<Item = Result<J, CommandError>>,
     start: impl Fn(J) -> F,
     mut report: impl FnMut(T) -> Result<(), CommandError>,
@@ -78,7 +97,7 @@ where
     let mut jobs = std::pin::pin!(jobs.fuse());
     let mut running = FuturesUnordered::new();
     let mut failures = Failures::new(messages);
-    let mut free = slots * TINY_PER_SLOT;
+    let mut free = slots.count * TINY_PER_SLOT;
     let mut waiting: Option<(J, usize)> = None;
     let mut deferred = VecDeque::new();
     let mut runs_deferred = false;
@@ -103,7 +122,8 @@ where
             job = jobs.next(), if wants_job => match job {
                 Some(Ok(job)) if job.is_deferred() => deferred.push_back(job),
                 Some(Ok(job)) => {
-                    let weight = if job.is_tiny() { 1 } else { weight(&job, slots) * TINY_PER_SLOT };
+                    let shares = slots.are_shared && job.bytes().is_some_and(|bytes| bytes <= TINY_BYTES_MAX);
+                    let weight = if shares { 1 } else { weight(&job, slots.count) * TINY_PER_SLOT };
                     waiting = Some((job, weight));
                 }
                 Some(Err(error)) => failures.add(&error),
@@ -202,7 +222,8 @@ mod tests {
             now.fetch_sub(1, Ordering::SeqCst);
             Ok(())
         };
-        let tally = run_all(&silent(), slots, jobs, start, |()| Ok(())).await.unwrap();
+        let tally =
+            run_all(&silent(), Slots::new(Some(slots)), jobs, start, |()| Ok(())).await.unwrap();
         assert_eq!(tally.exit_code(), ExitCode::Done);
         most.into_inner()
     }
@@ -224,7 +245,7 @@ mod tests {
             done.push(bytes);
             Ok(())
         };
-        let tally = run_all(&silent(), 1, jobs, start, report).await.unwrap();
+        let tally = run_all(&silent(), Slots::new(Some(1)), jobs, start, report).await.unwrap();
         assert_eq!(done, [1, 3]);
         assert_eq!(tally.failed(), 2);
         assert_eq!(tally.exit_code(), ExitCode::Partial);
@@ -252,7 +273,9 @@ mod tests {
             events.borrow_mut().push(job.0);
             Ok(())
         };
-        run_all(&silent(), 16, stream::iter(jobs), start, |()| Ok(())).await.unwrap();
+        run_all(&silent(), Slots::new(Some(16)), stream::iter(jobs), start, |()| Ok(()))
+            .await
+            .unwrap();
         let events: Vec<bool> = events.into_inner();
         let phases: Vec<_> =
             events.chunk_by(|a, b| a == b).map(|phase| (phase[0], phase.len() / 2)).collect();
@@ -267,7 +290,8 @@ mod tests {
             asked.fetch_add(1, Ordering::SeqCst);
             Err::<(), _>(failure())
         };
-        let tally = run_all(&silent(), 4, jobs, start, |()| Ok(())).await.unwrap();
+        let tally =
+            run_all(&silent(), Slots::new(Some(4)), jobs, start, |()| Ok(())).await.unwrap();
         assert_eq!(tally.exit_code(), ExitCode::ClusterFailed);
         asked.into_inner()
     }

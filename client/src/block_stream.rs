@@ -4,6 +4,7 @@
 //! failure.
 
 pub(crate) mod compose;
+pub(crate) mod copies;
 pub(crate) mod patch;
 mod probe;
 pub(crate) mod receive;

@@ -54,7 +54,7 @@ pub(crate) struct Inner {
     pub(crate) hello: Hello,
     /// Tracks the writes and downloads that would need cleanup if the process exited at this point.
     pub(crate) unfinished: TaskTracker,
-    /// The spare blocks of this user and lease.
+    /// The spare blocks of this lease.
     pub(crate) spares: Arc<Spares>,
     /// Limits the blocks that sequential reads request early.
     pub(crate) early_requests: Arc<Semaphore>,

@@ -100,6 +100,8 @@ pub(crate) struct Planner {
     block_bytes: u64,
     /// The length of the new file that has been planned so far.
     length: u64,
+    /// The first block to build, if it is allocated already.
+    allocated: Option<AllocatedBlock>,
 }
 
 impl Planner {
@@ -127,6 +129,7 @@ impl Planner {
             opened: Vec::new(),
             block_bytes,
             length: 0,
+            allocated: None,
         }
     }
 
@@ -178,7 +181,8 @@ impl Planner {
         }
         let index = (self.length / self.block_bytes) as u32;
         self.length += self.block_bytes - room;
-        Ok((!parts.is_empty()).then_some(Plan { index, parts, changes: None, allocated: None }))
+        let allocated = self.allocated.take();
+        Ok((!parts.is_empty()).then_some(Plan { index, parts, changes: None, allocated }))
     }
 }
 
@@ -197,6 +201,12 @@ impl Part {
         let source = LocatedBlock { replicas, ..block };
         Ok(BlockPiece { source, start: self.start, length: self.length })
     }
+}
+
+/// Returns all of a `file` that has one block.
+pub(crate) async fn only_piece(file: &Arc<OpenFile>) -> Result<BlockPiece, ClientError> {
+    let length = file.status.length;
+    Part { file: Arc::clone(file), index: 0, start: 0, length }.piece(false).await
 }
 
 /// The result of building the blocks of a file.

@@ -11,6 +11,7 @@ use crate::client::{Client, Inner};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::metadata::Metadata;
+use crate::write::small::Spares;
 
 /// The effect of a [Hadoop call](Client::hadoop_call), which decides how it is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +46,9 @@ impl Client {
     /// The new client shares its connections, lease and user with this one, so it is cheap to create one per request.
     #[must_use]
     pub fn forwarding_for(&self, caller: SocketAddr) -> Self {
-        self.with_metadata(self.inner.metadata.forwarding_for(caller))
+        let (metadata, config) =
+            (self.inner.metadata.forwarding_for(caller), self.inner.config.clone());
+        self.with(metadata, config, Arc::clone(&self.inner.spares))
     }
 
     /// Returns a client whose calls are checked and audited as those of `user`. An unsecured cluster trusts the name. A
@@ -65,7 +68,8 @@ impl Client {
             return Err(ClientError::InvalidOption { option: "user", why });
         }
         let config = ClientConfig { user: Some(user.to_owned()), ..self.inner.config.clone() };
-        Ok(self.with(self.inner.metadata.acting_as(config.user_name()?), config))
+        let metadata = self.inner.metadata.acting_as(config.user_name()?);
+        Ok(self.with(metadata, config, Arc::clone(&self.inner.spares)))
     }
 
     /// Returns a client that authenticates each call with `key`. It shares its connections with this one, and has its
@@ -78,7 +82,11 @@ impl Client {
     pub fn with_access_key(&self, key: &AccessKey) -> Result<Self, ClientError> {
         let (user, credentials) = (Some(key.user.clone()), None);
         let config = ClientConfig { user, credentials, ..self.inner.config.clone() };
-        Ok(self.with(self.inner.metadata.with_access_key(key, config.user_name()?), config))
+        Ok(self.with(
+            self.inner.metadata.with_access_key(key, config.user_name()?),
+            config,
+            Arc::default(),
+        ))
     }
 
     /// Returns a client that shares its connections with this one, but that the namenode treats as a separate lease
@@ -89,7 +97,7 @@ impl Client {
     /// remembers each writer for some time, so reuse the new client for consecutive writes.
     #[must_use]
     pub fn with_own_lease(&self) -> Self {
-        self.with_metadata(self.inner.metadata.with_own_lease())
+        self.with(self.inner.metadata.with_own_lease(), self.inner.config.clone(), Arc::default())
     }
 
     /// Makes one call of Hadoop's `ClientProtocol`, such as `getFileInfo`, with the encoded request message `body`. It
@@ -106,14 +114,9 @@ impl Client {
         self.inner.metadata.hadoop_call(kind, method, body).await
     }
 
-    fn with_metadata(&self, metadata: Metadata) -> Self {
-        self.with(metadata, self.inner.config.clone())
-    }
-
-    fn with(&self, metadata: Metadata, config: ClientConfig) -> Self {
+    fn with(&self, metadata: Metadata, config: ClientConfig, spares: Arc<Spares>) -> Self {
         let metadata = Arc::new(metadata);
         let streams = Streams { metadata: Arc::clone(&metadata), ..self.inner.streams.clone() };
-        let spares = Arc::default();
         let inner = Inner { config, metadata, streams, spares, ..Inner::clone(&self.inner) };
         Self { inner: Arc::new(inner) }
     }

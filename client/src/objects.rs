@@ -8,8 +8,10 @@ mod assemble;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use doldam_proto::block::AllocatedBlock;
 use doldam_proto::file::FileStatus;
 use doldam_proto::object::ObjectPath;
+use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::object_command::Change;
 use doldam_proto::wire::{self, Conditions, ObjectEnd, ObjectInfo, ObjectName, ObjectStart};
@@ -25,6 +27,7 @@ use crate::read::open_file::OpenFile;
 use crate::read::reader::FileReader;
 use crate::write::create::{NewFile, WriteOptions};
 use crate::write::driver::OpenWrite;
+use crate::write::small::{Begun, write_bytes_or_open};
 use crate::write::writer::FileWriter;
 
 type Call<'a, T> = BoxFuture<'a, Result<T, ClientError>>;
@@ -56,6 +59,54 @@ impl Original {
     /// Describes the file that `reader` has opened.
     pub fn of(reader: &FileReader) -> Self {
         Self { name: source_of(&reader.file()), status: reader.status().clone() }
+    }
+}
+
+/// What the call that creates an object says of its file.
+struct ObjectFile<'a> {
+    object: &'a NewObject,
+    path: FsPath,
+    options: WriteOptions,
+    start: ObjectStart,
+}
+
+impl<'a> ObjectFile<'a> {
+    fn new(
+        client: &Client,
+        object: &'a NewObject,
+        options: WriteOptions,
+    ) -> Result<Self, ClientError> {
+        let overwrite = object.conditions.if_none_match.iter().all(|etag| etag != "*");
+        let of_copy =
+            || permissions_of_copy(&object.source.as_ref()?.status, client.config().umask);
+        let permissions = object.permissions.or_else(of_copy);
+        let conditions = Some(object.conditions.clone()).filter(|it| *it != Conditions::default());
+        Ok(Self {
+            object,
+            path: ObjectPath::of(&object.name)?.path,
+            options: WriteOptions {
+                permissions,
+                overwrite,
+                parents: true,
+                shared: true,
+                ..options
+            },
+            start: ObjectStart {
+                bucket: object.name.bucket.clone(),
+                conditions,
+                ..Default::default()
+            },
+        })
+    }
+
+    fn file(&self) -> NewFile<'_> {
+        let replaced = self.path.name().filter(|_| self.object.permissions.is_none());
+        NewFile {
+            object: Some(&self.start),
+            source: self.object.source.as_ref().map(|it| &it.name),
+            canned: self.object.canned,
+            ..NewFile::new(&self.options, replaced.unwrap_or_default())
+        }
     }
 }
 
@@ -94,6 +145,12 @@ pub struct ObjectWriter {
 }
 
 impl ObjectWriter {
+    fn new(mut write: OpenWrite, first: Option<AllocatedBlock>) -> Self {
+        let end = Arc::clone(write.object_end.insert(Arc::default()));
+        let bound = write.inner.config.retained_bytes_max;
+        Self { file: FileWriter::create(write, first, bound), end }
+    }
+
     /// Stores the contents atomically together with `end`.
     pub fn close(self, end: ObjectEnd) -> Call<'static, StoredObject> {
         self.end.end.get_or_init(|| end);
@@ -110,46 +167,34 @@ impl Client {
     ) -> Call<'a, ObjectWriter> {
         Box::pin(async move {
             let first = length.map_or(FirstBlock::Now, FirstBlock::ForLength);
-            let options = WriteOptions::default();
-            let (mut write, first) =
-                self.start_object(object, options, Bytes::new(), first).await?;
-            let end = Arc::clone(write.object_end.insert(Arc::default()));
-            Ok(ObjectWriter {
-                file: FileWriter::create(write, first, self.config().retained_bytes_max),
-                end,
-            })
+            let new = ObjectFile::new(self, object, WriteOptions::default())?;
+            let (write, first) =
+                OpenWrite::create_with(self.inner(), new.path.clone(), new.file(), first).await?;
+            Ok(ObjectWriter::new(write, first))
         })
     }
 
-    /// Starts the write of `object`, which may complete a multipart upload.
-    async fn start_object(
-        &self,
-        object: &NewObject,
-        options: WriteOptions,
-        upload_id: Bytes,
-        first: FirstBlock,
-    ) -> Result<(OpenWrite, Option<doldam_proto::block::AllocatedBlock>), ClientError> {
-        let path = ObjectPath::of(&object.name)?.path;
-        let overwrite = object.conditions.if_none_match.iter().all(|etag| etag != "*");
-        let source = object.source.as_ref();
-        let permissions = object
-            .permissions
-            .or_else(|| permissions_of_copy(&source?.status, self.config().umask));
-        let options =
-            WriteOptions { permissions, overwrite, parents: true, shared: true, ..options };
-        let conditions = Some(object.conditions.clone()).filter(|it| *it != Conditions::default());
-        let start = ObjectStart { bucket: object.name.bucket.clone(), conditions, upload_id };
-        let replaced =
-            path.name().filter(|_| object.permissions.is_none()).unwrap_or_default().to_owned();
-        let file = NewFile {
-            options: &options,
-            replaced_name: &replaced,
-            object: Some(&start),
-            source: source.map(|it| &it.name),
-            canned: object.canned,
-            spare: None,
-        };
-        OpenWrite::create_with(self.inner(), path, file, first).await
+    /// Stores `bytes` as an object. For many of up to 64 KiB, this needs half as many namenode calls as a writer.
+    pub fn put_object<'a>(
+        &'a self,
+        object: &'a NewObject,
+        bytes: &'a [u8],
+        end: ObjectEnd,
+    ) -> Call<'a, StoredObject> {
+        Box::pin(async move {
+            let mut new = ObjectFile::new(self, object, WriteOptions::default())?;
+            new.start.end = Some(Box::new(end.clone()));
+            match write_bytes_or_open(self.inner(), new.path.clone(), new.file(), bytes).await? {
+                Begun::Written(report, version_id) => {
+                    Ok(StoredObject { status: report.status, version_id })
+                }
+                Begun::Open(write, first) => {
+                    let mut writer = ObjectWriter::new(*write, first);
+                    writer.file.write_chunk(bytes).await?;
+                    writer.close(end).await
+                }
+            }
+        })
     }
 
     /// Starts writing a part of a multipart upload. Also returns the kind of checksum that the upload requires.

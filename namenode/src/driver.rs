@@ -373,7 +373,7 @@ impl Driver {
     }
 
     /// Whether every namenode that applies this driver's changes supports the feature `level`.
-    fn supports(&self, level: Level) -> Result<bool, FsError> {
+    pub(crate) fn supports(&self, level: Level) -> Result<bool, FsError> {
         let Some(quorum) = &self.shared.quorum else { return Ok(true) };
         // A group's level never falls, so the store is read only until it is high enough.
         if quorum.feature_level.load(Ordering::Relaxed) < level as u32 {

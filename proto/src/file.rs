@@ -96,6 +96,8 @@ pub struct FileStatus {
     pub changed_below: Option<u64>,
     /// The target, if this is a [symbolic link](Self::is_link).
     pub link_target: Option<String>,
+    /// In a bucket with versioning, each edit gives a file another inode. This is the one before the first edit.
+    pub first_inode: Option<InodeId>,
 }
 
 /// A directory's content summary: recursive totals that exclude the directory itself.

@@ -70,6 +70,8 @@ pub const LOCATE_BLOCKS_MAX: u32 = 1000;
 pub const CONCAT_SOURCES_MAX: usize = 1000;
 /// The maximum number of paths in one `StatBatch` request.
 pub const STAT_BATCH_MAX: usize = 1000;
+/// The maximum number of small blocks that one request to a datanode copies.
+pub const COPIES_MAX: usize = 64;
 /// The maximum number of calls in one `Batch` request.
 pub const BATCH_CALLS_MAX: usize = 64;
 /// The maximum number of blocks per file.

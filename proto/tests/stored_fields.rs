@@ -47,6 +47,9 @@ const ADDED: &[(&str, u32, &str)] = &[
     ("Command", 87, "format 5"),
     ("RequestId", 5, "it only refuses a command, and the journal has no refused ones"),
     ("PendingWrite", 22, "format 5"),
+    ("ObjectStart", 4, "format 5"),
+    ("CompleteCommand", 5, "format 5"),
+    ("FileRecord", 13, "only S3 versions have it, which need format 5"),
     (
         "SnapshotRecord",
         7,

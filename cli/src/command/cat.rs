@@ -1,14 +1,15 @@
 //! `cat`: writes files to standard output, one after another.
 
 use doldam_client::Client;
+use futures::StreamExt;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
 use crate::output::sink::Sink;
 use crate::output::summary::VerificationRecord;
 use crate::session::Session;
+use crate::transfer::fetching::{self, Fetched};
 use crate::tree::expansion::expand_files;
-use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 
 /// Print files, verifying every byte.
@@ -40,10 +41,10 @@ pub(crate) async fn stream_out(session: &mut Session, typed: &[String]) -> Comma
     let mut outcomes = Outcomes::default();
     session.progress.start_beside_content("read");
     let mut sink = Sink::standard()?;
-    let mut found = expand_files(&client, "read", typed);
-    while let Some(entry) = outcomes.next(session, &mut found).await {
-        session.progress.expect_file(entry.status.length);
-        let poured = stream_file(session, &client, &entry, &mut sink).await;
+    let mut found = fetching::ahead(&client, expand_files(&client, "read", typed)).boxed_local();
+    while let Some(file) = outcomes.next(session, &mut found).await {
+        session.progress.expect_file(file.entry.status.length);
+        let poured = stream_file(session, &client, file, &mut sink).await;
         if outcomes.take(session, poured)? == Some(false) {
             break;
         }
@@ -56,15 +57,15 @@ pub(crate) async fn stream_out(session: &mut Session, typed: &[String]) -> Comma
 async fn stream_file(
     session: &Session,
     client: &Client,
-    entry: &RemoteEntry,
+    mut file: Fetched,
     sink: &mut Sink,
 ) -> Result<bool, CommandError> {
-    must_be_file("read", entry)?;
+    must_be_file("read", &file.entry)?;
+    let (opened, entry) = (file.open(client).await, file.entry);
     let progress = session.progress.start_file(entry.path.as_str(), Some(entry.status.length));
-    let opened = client.open(&entry.path).await;
-    let mut reader = opened.map_err(CommandError::cluster("read", &entry.path))?;
-    let poured = sink.stream_out(&mut reader, &*progress.advance()).await;
-    let verification = VerificationRecord::from(&reader.verification());
+    let mut opened = opened.map_err(CommandError::cluster("read", &entry.path))?;
+    let poured = opened.stream_out(sink, &*progress.advance()).await;
+    let verification = VerificationRecord::from(&opened.reader.verification());
     for text in verification.warnings(entry.path.as_str(), poured.is_ok()) {
         session.messages.warn(&text);
     }

@@ -18,7 +18,7 @@ use crate::session::Session;
 use crate::transfer::destination::{Names, place, remote_path};
 use crate::transfer::preserve::{finish_beside, way};
 use crate::transfer::shortfalls::Shortfalls;
-use crate::transfer::{self, SLOTS_DEFAULT, links, traversal};
+use crate::transfer::{self, Slots, links, traversal};
 use crate::tree::expansion::{expand_files, for_target};
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
@@ -155,7 +155,7 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
         progress: session.progress.clone(),
         shortfalls: session.shortfalls.clone(),
     };
-    let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
+    let slots = Slots::for_storing(settings.parallel);
     let (messages, verbose) = (session.messages.clone(), session.global.verbose > 0);
     let (mut files, mut bytes) = (0, 0);
     let output = &mut session.output;

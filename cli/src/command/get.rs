@@ -22,7 +22,7 @@ use crate::session::Session;
 use crate::transfer::destination::{Existing, Names, Placement, place};
 use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, earlier_copy};
-use crate::transfer::{self, SLOTS_DEFAULT, links, traversal};
+use crate::transfer::{self, Slots, links, traversal};
 use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
@@ -166,7 +166,7 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     let tree =
         GetTree { client: client.clone(), target: args.operands.target.clone(), placement, way };
     let jobs = traversal::jobs(tree, sources, session.progress.clone());
-    let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
+    let slots = Slots::new(settings.parallel);
     let fetch = Fetch {
         client,
         options: get_options(settings.parallel, &args),

@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::fs::Permissions;
+use std::future::ready;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use doldam_client::{Client, is_partial};
+use doldam_client::{Client, FileStatus, is_partial};
 use doldam_runtime::replacement::ReplacedFile;
-use futures::StreamExt;
+use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 use crate::args::parse_remote;
@@ -17,9 +18,10 @@ use crate::exit_code::ExitCode;
 use crate::output::sink::Sink;
 use crate::output::size::{counted, human_bytes};
 use crate::session::Session;
+use crate::transfer::fetching::{self, Fetched};
 use crate::transfer::links::refuse_downloaded;
 use crate::transfer::preserve::PreservedAttributes;
-use crate::tree::expansion::expand_files;
+use crate::tree::expansion::{Found, expand_files};
 use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
 
@@ -162,6 +164,22 @@ fn resolve(target: &Path) -> Result<PathBuf, CommandError> {
     }
 }
 
+/// Returns `source`, and if it is a directory then its files, except the temporary ones of unfinished uploads.
+fn with_files(client: &Client, source: RemoteEntry) -> Found {
+    let (directory, is_dir) = (source.path.clone(), source.status.is_dir());
+    let first = stream::iter([Ok(source)]);
+    if !is_dir {
+        return first.boxed_local();
+    }
+    let files =
+        client.list(&directory).try_filter(|it| ready(!it.is_dir() && !is_partial(&it.path)));
+    let entry = move |found: Result<FileStatus, _>| {
+        let status = found.map_err(CommandError::cluster("list", &directory))?;
+        Ok(RemoteEntry { path: joined(&directory, &status.path)?, status })
+    };
+    first.chain(files.map(entry)).boxed_local()
+}
+
 /// Writes the source files to a sink in sequence, and counts the files and bytes.
 struct Merge<'a> {
     session: &'a Session,
@@ -186,26 +204,16 @@ impl<'a> Merge<'a> {
 
     /// Writes all sources. Stops early if the sink stops accepting data; [`Sink::finish`] then reports any error.
     async fn all(&mut self) -> Result<(), CommandError> {
-        let mut sources = expand_files(self.client, "get", &self.args.sources);
+        let client = self.client;
+        let sources = expand_files(client, "get", &self.args.sources);
+        let entries = sources.map_ok(|source| with_files(client, source)).try_flatten();
+        let mut entries = fetching::ahead(client, entries).boxed_local();
         while self.sink.is_open()
-            && let Some(entry) = sources.next().await
+            && let Some(fetched) = entries.try_next().await?
         {
-            let entry = entry?;
-            if !entry.status.is_dir() {
-                self.one(&entry).await?;
-                continue;
-            }
-            self.limit_mode(&entry).await?;
-            let mut found = self.client.list(&entry.path);
-            while self.sink.is_open()
-                && let Some(status) = found.next().await
-            {
-                let status = status.map_err(CommandError::cluster("list", &entry.path))?;
-                // Skip subdirectories and the temporary files of unfinished uploads.
-                if !status.is_dir() && !is_partial(&status.path) {
-                    let path = joined(&entry.path, &status.path)?;
-                    self.one(&RemoteEntry { path, status }).await?;
-                }
+            self.limit_mode(&fetched.entry).await?;
+            if !fetched.entry.status.is_dir() {
+                self.one(fetched).await?;
             }
         }
         Ok(())
@@ -222,16 +230,15 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
-    async fn one(&mut self, entry: &RemoteEntry) -> Result<(), CommandError> {
-        self.limit_mode(entry).await?;
+    async fn one(&mut self, mut file: Fetched) -> Result<(), CommandError> {
+        let (opened, entry) = (file.open(self.client).await, file.entry);
         let failed = || CommandError::cluster("read", &entry.path);
         let length = entry.status.length;
         self.session.progress.expect_file(length);
         let progress = self.session.progress.start_file(entry.path.as_str(), Some(length));
-        let mut reader = self.client.open(&entry.path).await.map_err(failed())?;
-        let goes_on =
-            self.sink.stream_out(&mut reader, &*progress.advance()).await.map_err(failed())?;
-        self.bytes += reader.status().length;
+        let mut opened = opened.map_err(failed())?;
+        let goes_on = opened.stream_out(self.sink, &*progress.advance()).await.map_err(failed())?;
+        self.bytes += opened.reader.status().length;
         self.files += 1;
         let ends_line = self.args.nl && !(self.args.skip_empty_file && length == 0);
         if goes_on && ends_line && self.sink.write(Bytes::from_static(b"\n")).await {

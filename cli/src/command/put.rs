@@ -28,7 +28,7 @@ use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, LeaseWait, earlier_copy};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::streaming::{self, StreamFailure};
-use crate::transfer::{self, Job, SLOTS_DEFAULT, growth, links, traversal};
+use crate::transfer::{self, Job, Slots, growth, links, traversal};
 use crate::tree::local_tree::{self, FoundPaths, LocalKind};
 use crate::tree::sources::Outcomes;
 use tree::{PutJob, PutTree};
@@ -220,11 +220,9 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
         keeps_links: args.links,
         way: args.preserve.then_some(way),
         creates_ahead: std::sync::Arc::default(),
-        // Each upload needs a local file and a connection.
-        shares_slots: settings.parallel.is_none() && doldam_runtime::descriptors::limit() >= 512,
     };
     let jobs = traversal::jobs(tree, sources, session.progress.clone());
-    let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
+    let slots = Slots::for_storing(settings.parallel);
     let several = count > 1 || !is_one_file(&args.sources[0]);
     let verbose = session.global.verbose > 0;
     let mut totals = Totals::default();

@@ -30,16 +30,17 @@ use crate::output::size::{counted, grouped, human_bytes};
 use crate::output::summary::Summary;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
-use crate::transfer::{self, SLOTS_DEFAULT, preserve};
+use crate::transfer::{self, Slots, preserve};
 use applier::Applier;
 use change::{Action, ChangeRecord};
 use directories::Directories;
-use endpoints::TargetSide;
+use endpoints::{Root, TargetSide};
 use filter::Filter;
 use hdfs::Metadata;
 pub(crate) use hdfs::is_hdfs_source;
 use merge::{Merge, Side};
 use plan::Plan;
+use source::SourceTree;
 
 /// Synchronise a directory to or from the cluster, or copy one from HDFS.
 ///
@@ -254,8 +255,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     }
     let plan = Plan::new(Rc::clone(&applier), merge, open, &args, &counts);
     let jobs = plan.into_jobs(session.progress.clone());
-    let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
-    let slots = args.bandwidth().map_or(slots, |limit| slots.min(limit.streams_max()));
+    let slots = slots(&applier, &args, settings.parallel);
     let messages = session.messages.clone();
     let tells = session.output.is_json() || args.dry_run || session.global.verbose > 0;
     let mut totals = Totals::default();
@@ -288,6 +288,14 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
         session.output.text(&totals.tell(args.dry_run, up_to_date, seconds, failed))?;
     }
     Ok(tally.plus(omitted).exit_code())
+}
+
+fn slots(applier: &Applier, args: &SyncArgs, parallel: Option<usize>) -> Slots {
+    match (args.bandwidth(), &applier.source, &applier.target.root) {
+        (Some(limit), ..) => Slots::new(Some(Slots::new(parallel).count.min(limit.streams_max()))),
+        (None, SourceTree::Native { .. }, Root::Cluster(..)) => Slots::for_storing(parallel),
+        (None, ..) => Slots::new(parallel),
+    }
 }
 
 /// Returns the local directory, the cluster directory, and which of the two is the target.

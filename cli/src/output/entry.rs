@@ -219,6 +219,7 @@ pub(crate) mod testing {
             policy: DirectoryPolicy::default(),
             changed_below: None,
             link_target: None,
+            first_inode: None,
         }
     }
 }

@@ -114,3 +114,20 @@ fn listings_are_sorted_as_asked_for_and_show_live_replicas() {
     let stated = cluster.run(&["stat", "--format", "%b %n %y", "/d/a"]).ok();
     assert_eq!(stated.text(), "2 a 2026-01-02 00:00:00Z\n");
 }
+
+#[test]
+fn files_that_are_fetched_ahead_keep_their_order() {
+    let cluster = Cluster::start();
+    let tree = cluster.home().path("tree");
+    std::fs::create_dir(&tree).unwrap();
+    let content =
+        |number: usize| format!("{number:03}").repeat([1, 0, 30_000, 100_000][number % 4]);
+    for number in 0..80 {
+        std::fs::write(tree.join(format!("{number:03}")), content(number)).unwrap();
+    }
+    cluster.run(&["put", "tree", "/d"]).ok();
+    let all: String = (0..80).map(content).collect();
+    for command in [&["getmerge", "/d", "-"][..], &["cat", "/d/*"]] {
+        assert!(cluster.run(command).ok().text() == all, "{command:?}");
+    }
+}

@@ -7,6 +7,7 @@
 
 pub(crate) mod attributes;
 mod copying;
+mod deferred;
 mod directories;
 mod files;
 mod locking;
@@ -267,6 +268,7 @@ impl FileSystem {
         let file = if status.is_link() { Kind::Symlink } else { Kind::File };
         Stored {
             id: status.inode,
+            first_id: status.first_inode,
             kind: if status.is_dir() { Kind::Directory } else { file },
             version: Version::of(status),
             mode: status.permissions.bits(),

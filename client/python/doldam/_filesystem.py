@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import functools
 import io
 import os
 import posixpath
@@ -17,7 +18,7 @@ from fsspec.core import compr, get_compression  # type: ignore[import-untyped]
 from fsspec.registry import get_filesystem_class  # type: ignore[import-untyped]
 from fsspec.transaction import Transaction  # type: ignore[import-untyped]
 
-from . import _native
+from . import _native, _transfers
 from ._connection import VARIABLES, Connection, Path, connections, number_variable, resolve, split_url
 from ._editor import DoldamEditor
 from ._ending import transfer
@@ -465,7 +466,8 @@ class DoldamFileSystem(StrictFileSystem):
     ) -> None:
         """Copy files. One that disappears during the call raises an error, unless `on_error` is "ignore"."""
         _choice("on_error", on_error or "raise", "raise", "ignore")
-        for step in self._plan(path1, path2, recursive, maxdepth, moving=False):
+
+        def alone(step: Step, _: Callback) -> None:
             try:
                 if step.is_directory:
                     self._copy_directory(step.target, *self._client().access_of_copy(step.source))
@@ -474,6 +476,9 @@ class DoldamFileSystem(StrictFileSystem):
             except FileNotFoundError:
                 if on_error != "ignore":
                     raise
+
+        steps, replicas = self._plan(path1, path2, recursive, maxdepth, moving=False), self._replicas(kwargs)
+        _transfers.run(self._client(), steps, alone, lambda it: _transfers.Copy(it.source, it.target, replicas))
 
     def put_file(
         self, lpath: Path, rpath: Path, callback: Callback = DEFAULT_CALLBACK, mode: str = "overwrite", **kwargs: Any
@@ -509,10 +514,15 @@ class DoldamFileSystem(StrictFileSystem):
         for step in steps:
             if recursive and not step.is_directory and os.path.isdir(step.source):
                 raise OSError(errno.ELOOP, "is a link to a directory; upload that directory separately", step.source)
-        callback.set_size(len(steps))
-        for step in callback.wrap(steps):
-            with callback.branched(step.source, step.target) as child:
-                self.put_file(step.source, step.target, callback=child, **kwargs)
+        overwrite = _choice("mode", kwargs.get("mode", "overwrite"), "overwrite", "create") == "overwrite"
+        replicas, is_plain = self._replicas(kwargs), not (self._is_deferring() or kwargs.get("compression"))
+        _transfers.run(
+            self._client(),
+            steps,
+            lambda step, child: self.put_file(step.source, step.target, callback=child, **kwargs),
+            (lambda step: _transfers.Put(step.source, step.target, overwrite, replicas)) if is_plain else None,
+            callback,
+        )
 
     def get_file(
         self, rpath: Path, lpath: Any = None, callback: Callback = DEFAULT_CALLBACK, outfile: Any = None, **kwargs: Any
@@ -545,14 +555,21 @@ class DoldamFileSystem(StrictFileSystem):
         maxdepth: int | None = None,
         **kwargs: Any,
     ) -> None:
+        make_parent = functools.cache(functools.partial(os.makedirs, exist_ok=True))
+
+        def alone(step: Step, child: Callback) -> None:
+            if step.is_directory:
+                self._get_directory(step.source, step.target)
+            else:
+                self.get_file(step.source, step.target, callback=child, **kwargs)
+
+        def together(step: Step) -> _transfers.Get:
+            make_parent(os.path.dirname(step.target))
+            return _transfers.Get(step.source, step.target)
+
         steps = plan(self, rpath, LocalFiles(), lpath, recursive, maxdepth)
-        callback.set_size(len(steps))
-        for step in callback.wrap(steps):
-            with callback.branched(step.source, step.target) as child:
-                if step.is_directory:
-                    self._get_directory(step.source, step.target)
-                else:
-                    self.get_file(step.source, step.target, callback=child, **kwargs)
+        is_plain = not kwargs.get("compression") and kwargs.get("outfile") is None
+        _transfers.run(self._client(), steps, alone, together if is_plain else None, callback)
 
 
 def _as_text(file: Any, options: dict[str, Any]) -> io.TextIOWrapper:

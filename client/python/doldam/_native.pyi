@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ._connection import Settings
+from ._transfers import Copy, Get, Put
 
 VERSION: str
 
@@ -46,6 +47,7 @@ class Client:
     def put(
         self, source: str, target: str, overwrite: bool, replication: int | None, report: Callable[[int], object]
     ) -> None: ...
+    def transfer_many(self, all: list[tuple[Put | Copy | Get, int]], report: Callable[[list[int]], object]) -> None: ...
     def get(self, source: str, target: str, report: Callable[[int], object]) -> None: ...
 
 class History:

@@ -203,6 +203,8 @@ class Step(NamedTuple):
     source: str
     target: str
     is_directory: bool
+    # The length of a regular file.
+    size: int | None = None
 
 
 def _add_parents(steps: dict[str, Step], step: Step, limit: str) -> None:
@@ -260,10 +262,12 @@ def plan(
             mapped = [root.rstrip("/") + item[len(base.rstrip("/")) :] for item in paths]
             limit = posixpath.dirname(root.rstrip("/") + path[len(base.rstrip("/")) :])
         for source, target in zip(paths, mapped, strict=True):
-            step = Step(source, target or "/", source in directories)
+            info = found[source]
+            size = info["size"] if info["type"] == "file" and not is_link(info) else None
+            step = Step(source, target or "/", source in directories, size)
             if not moving:
                 _add_parents(steps, step, limit)
             other = steps.setdefault(step.target, step)
-            if other != step and (moving or not (other.is_directory and step.is_directory)):
+            if other.source != source and (moving or not (other.is_directory and step.is_directory)):
                 raise ValueError(f"both {other.source} and {source} would become {target}; name a target for each")
     return list(steps.values())

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use doldam_client::{
-    ClientConfig, ClientError, CopyOptions, Credentials, GetOptions, InodeId, Permissions,
-    PinnedPath, Progress, PutOptions, WriteOptions,
+    ClientConfig, ClientError, Credentials, GetOptions, InodeId, Permissions, PinnedPath, Progress,
+    PutOptions, WriteOptions,
 };
 use doldam_runtime::downloaded_link;
 use doldam_runtime::local_acl::LocalAcl;
@@ -21,6 +21,7 @@ use crate::history::History;
 use crate::process::{Local, Process, wait, wait_and_report};
 use crate::reader::Reader;
 use crate::status::Info;
+use crate::transfers::{self, Transfer, copy_options};
 use crate::writer::Writer;
 use crate::{batch, error};
 
@@ -238,14 +239,7 @@ impl Client {
         target: &str,
         replication: Option<u32>,
     ) -> PyResult<()> {
-        let options = CopyOptions {
-            replication,
-            overwrite: true,
-            parents: true,
-            shared: true,
-            ..CopyOptions::default()
-        };
-        wait(py, self.0.get()?.copy(source, target, options)).map(drop)
+        wait(py, self.0.get()?.copy(source, target, copy_options(replication))).map(drop)
     }
 
     fn put(
@@ -267,6 +261,10 @@ impl Client {
         })
     }
 
+    fn transfer_many(&self, all: Vec<(Transfer, u64)>, report: &Bound<'_, PyAny>) -> PyResult<()> {
+        transfers::run_all(self.0.get()?, &all, report)
+    }
+
     fn get(&self, source: &str, target: PathBuf, report: &Bound<'_, PyAny>) -> PyResult<()> {
         let client = self.0.get()?;
         transfer(report, |progress| {
@@ -283,7 +281,7 @@ fn permissions(mode: u32) -> PyResult<Permissions> {
 }
 
 /// Writes are shared, so that a restarted job need not wait for the lease of its killed predecessor.
-fn new_file(overwrite: bool, replication: Option<u32>) -> WriteOptions {
+pub(crate) fn new_file(overwrite: bool, replication: Option<u32>) -> WriteOptions {
     WriteOptions { replication, overwrite, parents: true, shared: true, ..WriteOptions::default() }
 }
 

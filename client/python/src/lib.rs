@@ -16,6 +16,7 @@ mod on_drop;
 mod process;
 mod reader;
 mod status;
+mod transfers;
 mod write;
 mod writer;
 

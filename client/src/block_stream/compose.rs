@@ -1,5 +1,6 @@
 //! Asks a datanode to build a replica of a new block from data that is already in the cluster.
 
+use bytes::Bytes;
 use doldam_proto::block::BlockCommit;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest};
 use doldam_proto::convert::compose::{BlockPiece, BlockPieces, ComposeBlock};
@@ -69,23 +70,7 @@ async fn try_compose(
     let Some((mut due, first)) = next() else {
         return Err(StreamFailure::protocol("an empty block was requested"));
     };
-    let operation = BlockOperation::Compose(ComposeBlock {
-        id: block.id,
-        generation: block.generation,
-        file_offset: u64::from(block.index) * write.block_bytes.get(),
-        block_bytes: write.block_bytes,
-        // Each datanode builds its replica independently and may be the only one to finish in time. So every datanode
-        // syncs its replica if the durability level requires at least one synced replica.
-        sync: write.durability.syncs_at(0),
-        pieces: first,
-    });
-    let request = BlockRequest { trace: write.trace.as_str().to_owned(), operation };
-    let mut request = wire::BlockRequest { token, ..request.into() };
-    if let Some(Operation::Compose(wire::ComposeBlock { pieces: Some(pieces), .. })) =
-        &mut request.operation
-    {
-        add_tokens(streams, &mut pieces.pieces).await?;
-    }
+    let request = compose_request(streams, write, block, first, token).await?;
     let (mut connection, mut response) = streams
         .pool
         .expecting(node.id)
@@ -115,6 +100,33 @@ async fn try_compose(
         }
         response = connection.recv_message().await?;
     }
+}
+
+pub(super) async fn compose_request(
+    streams: &Streams,
+    write: &OpenWrite,
+    block: NewBlock,
+    pieces: BlockPieces,
+    token: Bytes,
+) -> Result<wire::BlockRequest, StreamFailure> {
+    let operation = BlockOperation::Compose(ComposeBlock {
+        id: block.id,
+        generation: block.generation,
+        file_offset: u64::from(block.index) * write.block_bytes.get(),
+        block_bytes: write.block_bytes,
+        // Each datanode builds its replica independently and may be the only one to finish in time. So every datanode
+        // syncs its replica if the durability level requires at least one synced replica.
+        sync: write.durability.syncs_at(0),
+        pieces,
+    });
+    let request = BlockRequest { trace: write.trace.as_str().to_owned(), operation };
+    let mut request = wire::BlockRequest { token, ..request.into() };
+    if let Some(Operation::Compose(wire::ComposeBlock { pieces: Some(pieces), .. })) =
+        &mut request.operation
+    {
+        add_tokens(streams, &mut pieces.pieces).await?;
+    }
+    Ok(request)
 }
 
 pub(super) async fn add_tokens(

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use doldam_proto::FsError;
+use doldam_proto::block::AllocatedBlock;
 use doldam_proto::file::{Durability, FileStatus};
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
@@ -17,12 +18,12 @@ use crate::Progress;
 use crate::client::{Client, Inner};
 use crate::compose::{ComposedBlocks, Planner, make_blocks};
 use crate::error::ClientError;
-use crate::metadata::FirstBlock;
 use crate::read::open_file::OpenFile;
 use crate::read::reader::FileReader;
 use crate::write::create::{NewFile, WriteOptions, check_options};
 use crate::write::driver::OpenWrite;
 use crate::write::put::check_parallel;
+use crate::write::small::{Begun, Content, write_or_open};
 use crate::write::writer::WriteReport;
 
 /// Options for copying a file within the cluster. Settings that are `None` are taken from the source file.
@@ -131,9 +132,16 @@ fn copy_opened(
             .to_owned();
         let source = source_of(&file);
         let new = NewFile { source: Some(&source), ..NewFile::new(&create, &replaced) };
-        let (mut write, _) = OpenWrite::create_with(inner, target, new, FirstBlock::Later).await?;
+        let (mut write, first) =
+            match write_or_open(inner, target, new, Content::Copied(&file)).await? {
+                Begun::Open(write, first) => (write, first),
+                Begun::Written(report, _) => {
+                    options.progress.inspect(|progress| progress(report.bytes));
+                    return Ok(*report);
+                }
+            };
         let span = request_span(&write.trace, "copy file");
-        let copied = copy_blocks(&mut write, file, &options).instrument(span).await;
+        let copied = copy_blocks(&mut write, first, file, &options).instrument(span).await;
         if copied.is_err() {
             write.give_up().await;
         }
@@ -153,12 +161,13 @@ pub(crate) fn permissions_of_copy(source: &FileStatus, umask: u32) -> Option<Per
 
 pub(crate) async fn copy_blocks(
     write: &mut OpenWrite,
+    allocated: Option<AllocatedBlock>,
     file: Arc<OpenFile>,
     options: &CopyOptions,
 ) -> Result<WriteReport, ClientError> {
     let block_bytes = write.block_bytes.get();
     let planner = Planner::new(&write.inner, Arc::clone(&file), 0, Vec::new(), block_bytes);
-    let planner = Arc::new(Mutex::new(planner));
+    let planner = Arc::new(Mutex::new(Planner { allocated, ..planner }));
     let (parallel, progress) = (options.parallel, options.progress.as_ref());
     let made = make_blocks(write, &planner, parallel, progress).await?;
     let ComposedBlocks { commits, digest, rewritten } = made;

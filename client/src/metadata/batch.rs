@@ -60,7 +60,8 @@ impl Default for Queue {
 
 impl Batches {
     fn queue(&self, method: BatchedMethod) -> &Queue {
-        if method == BatchedMethod::Locate { &self.reads } else { &self.changes }
+        use BatchedMethod::{GetXattrs, Locate, Stat};
+        if matches!(method, Locate | Stat | GetXattrs) { &self.reads } else { &self.changes }
     }
 }
 
@@ -70,6 +71,9 @@ fn batched_method(path: &str) -> Option<BatchedMethod> {
         (method::CREATE.path, BatchedMethod::Create),
         (method::COMPLETE.path, BatchedMethod::Complete),
         (method::MKDIR.path, BatchedMethod::Mkdir),
+        (method::STAT.path, BatchedMethod::Stat),
+        (method::GET_XATTRS.path, BatchedMethod::GetXattrs),
+        (method::CHANGE_ENTRY.path, BatchedMethod::ChangeEntry),
     ];
     methods.into_iter().find_map(|(known, method)| (known == path).then_some(method))
 }
@@ -87,9 +91,16 @@ pub(super) async fn send(
     if let Some(method) = method.filter(|_| permit.is_none())
         && let Some(outcome) = join(endpoint, method, &request)
     {
-        return outcome
+        match outcome
             .await
-            .map_err(|_| Status::cancelled("the batch has no result for the call"))?;
+            .map_err(|_| Status::cancelled("the batch has no result for the call"))?
+        {
+            // During an upgrade, the namenode may not know the method as part of a batch.
+            Err(refusal)
+                if refusal.code() == Code::InvalidArgument
+                    && refusal.message().contains("unknown method") => {}
+            outcome => return outcome,
+        }
     }
     method::send(endpoint.channel(), path, request).await
 }

@@ -51,6 +51,8 @@ pub(crate) struct Created {
     pub(crate) is_spare: bool,
     /// The file's status, if the call has also completed it.
     pub(crate) completed: Option<Box<FileStatus>>,
+    /// The version id of a completed S3 object.
+    pub(crate) version_id: u64,
 }
 
 /// A file's status and the locations of some of its blocks.
@@ -167,6 +169,7 @@ impl Metadata {
             first,
             is_object: answer.is_object,
             is_spare: answer.is_spare,
+            version_id: answer.completed.as_ref().map_or(0, |it| it.version_id),
             completed: answer.completed.map(|it| status(it.status).map(Box::new)).transpose()?,
         })
     }
@@ -235,6 +238,7 @@ impl Metadata {
         length: u64,
         commits: Vec<BlockCommit>,
         object: Option<&ObjectEnding>,
+        update: Option<Box<wire::EntryUpdate>>,
         trace: &TraceId,
     ) -> Result<(FileStatus, u32), ClientError> {
         let guard = self.requests.begin();
@@ -244,6 +248,7 @@ impl Metadata {
             length,
             commits: commits.into_iter().map(Into::into).collect(),
             object: object.and_then(|object| object.end.get()).cloned(),
+            update,
         };
         let answer = change!(self.COMPLETE("complete", self.timeouts(), trace, request)).await?;
         if let Some(object) = object {

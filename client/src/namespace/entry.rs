@@ -39,6 +39,19 @@ pub struct EntryChange {
     pub expected_inode: Option<InodeId>,
 }
 
+impl EntryChange {
+    pub(crate) fn into_update(self) -> EntryUpdate {
+        EntryUpdate {
+            permissions: self.permissions.map(Permissions::bits),
+            owner: self.owner.unwrap_or_default(),
+            group: self.group.unwrap_or_default(),
+            modified_ms: self.modified_ms,
+            accessed_ms: self.accessed_ms,
+            expected_inode_id: self.expected_inode.map_or(0, |inode| inode.0),
+        }
+    }
+}
+
 /// A path, and the inodes to which it must lead. A call that finds another inode, or none, fails with
 /// [`FsError::FileChanged`] and changes nothing. No inode in a snapshot matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -211,14 +224,8 @@ impl Client {
         path: impl AsRef<str>,
         change: EntryChange,
     ) -> Result<FileStatus, ClientError> {
-        let update = EntryUpdate {
-            permissions: change.permissions.map(Permissions::bits),
-            owner: change.owner.unwrap_or_default(),
-            group: change.group.unwrap_or_default(),
-            modified_ms: change.modified_ms,
-            accessed_ms: change.accessed_ms,
-            expected_inode_id: change.expected_inode.map_or(0, |inode| inode.0),
-        };
-        self.metadata().change_entry(&parse(path.as_ref())?, Change::Update(update)).await
+        self.metadata()
+            .change_entry(&parse(path.as_ref())?, Change::Update(change.into_update()))
+            .await
     }
 }

@@ -4,19 +4,20 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use doldam_proto::id::InodeId;
 use doldam_proto::object::part_offset;
 use doldam_proto::wire::{ObjectEnd, PartStatus, UploadStatus};
 use tokio::sync::Mutex;
 
-use super::{Call, NewObject, ObjectEnding, StoredObject};
+use super::{Call, NewObject, ObjectEnding, ObjectFile, StoredObject};
 use crate::client::Client;
 use crate::compose::copy::{CopyOptions, copy_blocks};
 use crate::compose::{Planner, Source, make_blocks};
 use crate::metadata::FirstBlock;
 use crate::read::reader::FileReader;
 use crate::write::create::WriteOptions;
+use crate::write::driver::OpenWrite;
+use crate::write::small::{Begun, Content, write_or_open};
 
 /// The number of blocks that the datanodes build concurrently for one object.
 const PARALLEL: usize = 4;
@@ -33,11 +34,19 @@ impl Client {
             let status = source.status();
             let options =
                 WriteOptions { block_bytes: Some(status.block_bytes), ..WriteOptions::default() };
-            let (mut write, _) =
-                self.start_object(object, options, Bytes::new(), FirstBlock::Later).await?;
+            let (mut new, file) = (ObjectFile::new(self, object, options)?, source.file());
+            new.start.end = Some(Box::new(end.clone()));
+            let begun =
+                write_or_open(self.inner(), new.path.clone(), new.file(), Content::Copied(&file));
+            let (mut write, first) = match begun.await? {
+                Begun::Open(write, first) => (write, first),
+                Begun::Written(report, version_id) => {
+                    return Ok(StoredObject { status: report.status, version_id });
+                }
+            };
             let ending = Arc::clone(write.object_end.insert(ObjectEnding::of(end)));
             let options = CopyOptions { parallel: PARALLEL, ..CopyOptions::default() };
-            let copied = copy_blocks(&mut write, source.file(), &options).await;
+            let copied = copy_blocks(&mut write, first, file, &options).await;
             if copied.is_err() {
                 write.give_up().await;
             }
@@ -61,9 +70,11 @@ impl Client {
 
                 ..WriteOptions::default()
             };
-            let (mut write, _) = self
-                .start_object(object, options, upload.upload_id.clone(), FirstBlock::Later)
-                .await?;
+            let mut new = ObjectFile::new(self, object, options)?;
+            new.start.upload_id = upload.upload_id.clone();
+            let (path, first) = (new.path.clone(), FirstBlock::Later);
+            let (mut write, _) =
+                OpenWrite::create_with(self.inner(), path, new.file(), first).await?;
             let mut sources = VecDeque::new();
             for (part, adopted) in adoptable(parts, block_bytes) {
                 let (start, length) = extent(part);

@@ -133,7 +133,7 @@ impl PatchWrite {
     #[doc(hidden)]
     pub async fn commit_copy(mut self, source: &FileReader) -> Result<WriteReport, ClientError> {
         let options = CopyOptions::default();
-        let copied = Box::pin(copy_blocks(&mut self.write, source.file(), &options)).await;
+        let copied = Box::pin(copy_blocks(&mut self.write, None, source.file(), &options)).await;
         if copied.is_err() {
             self.write.give_up().await;
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
+use doldam_proto::wire::EntryUpdate;
 use doldam_runtime::net::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -38,6 +39,7 @@ struct State {
     flushed: Option<(u64, bool)>,
     /// Whether the wanted flush must fail instead of replacing a file.
     keeps_existing: bool,
+    update: Option<Box<EntryUpdate>>,
     waiting: Option<Waker>,
     /// The application, while it waits to release the memory.
     releasing: Option<Waker>,
@@ -56,6 +58,7 @@ impl WriteBuffer {
             wanted: None,
             flushed: visible.map(|length| (length, true)),
             keeps_existing: false,
+            update: None,
             waiting: None,
             releasing: None,
             abandoned: false,
@@ -91,6 +94,11 @@ impl WriteBuffer {
         state.whole = state.started;
         drop(state);
         self.changed.notify_one();
+    }
+
+    /// Sets the attributes that the completion asks for.
+    pub(crate) fn set_update(&self, update: EntryUpdate) {
+        self.state.lock().update = Some(Box::new(update));
     }
 
     /// Marks the end of the file at `length` bytes.
@@ -219,6 +227,10 @@ impl BlockProvider for WriteBuffer {
         }
         events.extend(state.length.map(|length| WriteEvent::Ended { length }));
         Ok(events)
+    }
+
+    fn take_update(&self) -> Option<Box<EntryUpdate>> {
+        self.state.lock().update.take()
     }
 
     fn keeps_existing(&self) -> bool {

@@ -1,8 +1,5 @@
 //! The options for creating a file.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
 use doldam_proto::block::BlockBytes;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::file::Durability;
@@ -16,7 +13,6 @@ use crate::error::ClientError;
 use crate::metadata::FirstBlock;
 use crate::write::driver::OpenWrite;
 use crate::write::small::{self, Begun};
-use crate::write::source::{BlockSource, RetainedBlock, Then};
 use crate::write::writer::{FileWriter, FlushGuard, WriteReport};
 
 /// The settings of a new file.
@@ -217,14 +213,9 @@ impl CreateOptions {
             let path = parse(&self.path)?;
             check_options(&self.options)?;
             let inner = self.client.inner();
-            let source = || {
-                let block = RetainedBlock::default();
-                block.push(0, Bytes::copy_from_slice(content), None, Some(Then::End));
-                BlockSource::Retained(Arc::new(block))
-            };
-            let length = content.len() as u64;
-            match small::write_or_open(inner, path, &self.options, length, &source).await? {
-                Begun::Written(report) => Ok(*report),
+            let new = NewFile::new(&self.options, self.options.replaced_name(&path));
+            match small::write_bytes_or_open(inner, path.clone(), new, content).await? {
+                Begun::Written(report, _) => Ok(*report),
                 Begun::Open(write, first) => {
                     let mut file =
                         FileWriter::create(*write, first, inner.config.retained_bytes_max);

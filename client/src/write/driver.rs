@@ -16,6 +16,7 @@ use doldam_proto::digest::BlockTree;
 use doldam_proto::file::{Durability, FileStatus};
 use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::path::FsPath;
+use doldam_proto::wire::EntryUpdate;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::retry::Backoff;
@@ -63,6 +64,10 @@ pub(crate) trait BlockProvider: Send + Sync {
     fn keeps_existing(&self) -> bool {
         false
     }
+    /// Returns the attributes that the completion is to set.
+    fn take_update(&self) -> Option<Box<EntryUpdate>> {
+        None
+    }
     /// Validates the source one last time before the file is completed.
     fn check(&self) -> Result<(), ClientError>;
 }
@@ -79,6 +84,8 @@ pub(crate) struct OpenWrite {
     pub(crate) trace: TraceId,
     /// For an S3 object or part: the data to store with it. It must be set before the write is completed.
     pub(crate) object_end: Option<Arc<ObjectEnding>>,
+    /// The attributes that the completion asks for.
+    update: Option<Box<EntryUpdate>>,
     /// The number of existing bytes that the write begins with, and does not count.
     pub(crate) rewritten: u64,
     /// Whether the write only holds a [spare block](crate::write::small).
@@ -412,6 +419,7 @@ impl WriteDriver {
         self.supply.check()?;
         let local = self.pipeline.digest();
         let write = &mut self.write;
+        write.update = self.supply.take_update();
         let (status, under_replicated_blocks) = write.complete(length, commits).await?;
         let path = write.path.to_string();
         if status.length != length {

@@ -16,9 +16,9 @@ use crate::client::Inner;
 use crate::engine::write_pipeline::{WriteEvent, WriteStart};
 use crate::error::ClientError;
 use crate::resume::Resume;
-use crate::write::create::{WriteOptions, check_options};
+use crate::write::create::{NewFile, WriteOptions, check_options};
 use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
-use crate::write::small::{Begun, write_or_open};
+use crate::write::small::{Begun, Content, write_or_open};
 use crate::write::source::{BlockSource, LocalFile};
 use crate::write::writer::WriteReport;
 pub use prefix::SourcePrefix;
@@ -123,10 +123,11 @@ async fn put_directly(
 ) -> Result<WriteReport, ClientError> {
     let bytes = file.bytes();
     let source = || BlockSource::File { file: Arc::clone(&file), start: 0, bytes };
-    let begun = write_or_open(inner, target, &options.create, bytes, &source).await?;
+    let new = NewFile::new(&options.create, options.create.replaced_name(&target));
+    let begun = write_or_open(inner, target.clone(), new, Content::Sent(bytes, &source)).await?;
     let (write, first) = match begun {
         Begun::Open(write, first) => (*write, first),
-        Begun::Written(report) => {
+        Begun::Written(report, _) => {
             if let Some(progress) = &options.progress {
                 progress(bytes);
             }

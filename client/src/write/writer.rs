@@ -103,6 +103,13 @@ impl FileWriter {
         writer
     }
 
+    /// For the mount: asks that [`close`](Self::close) also sets the mode and the times in `change`. The namenode does
+    /// that only for a new file of this user, so compare the result.
+    #[doc(hidden)]
+    pub fn change_at_close(&self, change: crate::EntryChange) {
+        self.feed.set_update(change.into_update());
+    }
+
     /// Has [`sync`](Self::sync) obey the durability of the file, which may be lower than that of this write.
     pub(crate) fn limit_durability(&mut self, durability: Durability) {
         self.durability = durability;

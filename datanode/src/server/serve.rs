@@ -20,6 +20,7 @@ use crate::metrics::Operation;
 use crate::node::Node;
 use crate::node::security::access::piece_tokens;
 use crate::relay::Relay;
+use crate::stream::compose::copies::serve_copies;
 use crate::stream::compose::{Recipe, serve_compose};
 use crate::stream::read::{is_background, serve_read};
 use crate::stream::write::serve_write;
@@ -119,6 +120,7 @@ fn what(request: &wire::BlockRequest) -> &'static str {
         Some(wire::block_request::Operation::Compose(_)) => "compose block",
         Some(wire::block_request::Operation::Patch(_)) => "patch block",
         None if request.backup.is_some() => "backup",
+        None if !request.copies.is_empty() => "copy blocks",
         None => "unknown",
     }
 }
@@ -152,6 +154,9 @@ async fn serve_request(
         node.metrics.request(Operation::Unknown, Some(failure.code));
         return refuse(node, connection, &failure).await;
     }
+    // The first copy stands for all of them in the admission of the request.
+    let copies = std::mem::take(&mut request.copies);
+    let mut request = copies.first().cloned().unwrap_or(request);
     let token = std::mem::take(&mut request.token);
     let token = if peer.session.is_some() { token } else { Bytes::new() };
     let mut relay = Relay { trace, token, user: None };
@@ -179,13 +184,7 @@ async fn serve_request(
     // Only connections with a request count towards a user's share, because idle ones are evicted.
     let share = relay.user.as_ref().map(|user| node.user_connections.try_take(user, 1));
     let _request = peer.is_trusted.then(|| peer.admitted.activity().begin_request());
-    let refusal = match share {
-        _ if node.stopping.is_cancelled() => Some((Code::Stopping, "the datanode is stopping")),
-        Some(None) => Some((Code::Busy, "this user's share of the connections is used up")),
-        Some(Some(_)) | None => None,
-    };
-    if let Some((code, message)) = refusal {
-        let failure = Failure::here(code, message);
+    if let Some(failure) = refusal(node, matches!(share, Some(None))) {
         node.metrics.request(operation, Some(failure.code));
         return match operation {
             Operation::Read => refuse_read(node, connection, &failure).await,
@@ -199,6 +198,9 @@ async fn serve_request(
         _ => None,
     };
     let after = match request.operation {
+        _ if !copies.is_empty() => {
+            Box::pin(serve_copies(node, connection, copies, peer.session.as_ref(), &relay)).await
+        }
         BlockOperation::Write(write) => serve_write(node, connection, write, &relay).await,
         BlockOperation::Read(read) => serve_read(node, connection, read, purpose, &relay).await,
         BlockOperation::Compose(compose) => {
@@ -212,6 +214,15 @@ async fn serve_request(
         node.served_client();
     }
     after
+}
+
+/// Returns why an authorized request cannot be served now.
+fn refusal(node: &Node, is_share_used_up: bool) -> Option<Failure> {
+    if node.stopping.is_cancelled() {
+        return Some(Failure::here(Code::Stopping, "the datanode is stopping"));
+    }
+    let message = "this user's share of the connections is used up";
+    is_share_used_up.then(|| Failure::here(Code::Busy, message))
 }
 
 fn label_of(operation: &BlockOperation) -> Operation {

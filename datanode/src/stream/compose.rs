@@ -4,6 +4,7 @@
 //! The requester sends nothing while this runs. It receives progress messages, so that it can distinguish a working
 //! datanode from a stuck one.
 
+pub(crate) mod copies;
 mod patch;
 pub(crate) mod piece;
 
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use doldam_proto::convert::compose::{BlockPieces, ComposeBlock};
 use doldam_proto::convert::patch::PatchBlock;
 use doldam_proto::digest::FileDigest;
+use doldam_proto::id::NodeId;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::connection::{BlockConnection, StreamError};
 use doldam_runtime::tasks::{run_blocking, with_causes};
@@ -105,24 +107,30 @@ async fn compose(
     key: ReplicaKey,
     relay: &Relay,
 ) -> Result<u64, Stop> {
-    let Some(here) = node.membership.node_id() else {
-        return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
-    };
+    let here = own_id(node)?;
     let made = match request {
         Recipe::Pieces(request) => {
             from_pieces(node, connection, request, tokens, key, relay).await?
         }
         Recipe::Patch(request) => patch::patch(node, connection, request, tokens, relay).await?,
     };
-    let done = wire::WriteDone {
+    let done = wire::BlockResponse { kind: Some(done(here, &made)) };
+    connection.send_message(&done).await.map_err(Stop::RequesterGone)?;
+    Ok(made.length)
+}
+
+fn own_id(node: &Node) -> Result<NodeId, Failure> {
+    let unknown = || Failure::here(Code::Busy, "not registered with a namenode yet");
+    node.membership.node_id().ok_or_else(unknown)
+}
+
+fn done(here: NodeId, made: &Assembled) -> Kind {
+    Kind::Done(wire::WriteDone {
         length: made.length,
         chaining_value: made.digest.chaining_value.to_bytes(),
         replicas: vec![wire::ReplicaReceipt { node_id: here.0, durable: made.durable }],
         root_value: made.digest.root_value.map_or_default(FileDigest::to_bytes),
-    };
-    let done = wire::BlockResponse { kind: Some(Kind::Done(done)) };
-    connection.send_message(&done).await.map_err(Stop::RequesterGone)?;
-    Ok(made.length)
+    })
 }
 
 async fn from_pieces(

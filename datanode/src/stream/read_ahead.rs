@@ -197,7 +197,11 @@ impl<'a> ReadAhead<'a> {
     fn choose_caching(&self, is_long: bool) -> Caching {
         let (config, store) = (&self.node.config, &self.node.store);
         let Readable::Whole(replica) = &self.readable else { return Caching::Cached };
-        let may_bypass = config.direct_io && is_long && store.map.is_synced(replica.key);
+        // Direct reads would wait for each scattered group in turn, whereas the kernel prefetches many at once.
+        let may_bypass = config.direct_io
+            && is_long
+            && !replica.data.is_layered()
+            && store.map.is_synced(replica.key);
         let is_repeated =
             || store.map.lock().read_history.admits(replica.key.block, self.unread.end);
         if may_bypass && (self.caching == Caching::IfShort || !is_repeated()) {

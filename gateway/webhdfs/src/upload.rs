@@ -171,6 +171,10 @@ async fn write(
     mut rest: Upload<'_>,
 ) -> Result<(), Error> {
     let mut file = match mode {
+        Mode::Create(options) if start.len() <= SMALL_BYTES_MAX => {
+            let written = client.create(path).options(options).write(&start).await;
+            return written.map(drop).map_err(not_written);
+        }
         Mode::Create(options) => {
             client.create(path).options(options).open().await.map_err(not_written)?
         }

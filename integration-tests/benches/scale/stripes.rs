@@ -140,7 +140,7 @@ async fn write(driver: &Driver, file: u64) -> Outcome<Vec<u64>> {
     }
     let blocks = commits.iter().map(|it| it.block_id).collect();
     let length = FILE_BLOCKS * BLOCK_LENGTH;
-    let complete = wire::CompleteCommand { inode_id, length, commits, object: None };
+    let complete = wire::CompleteCommand { inode_id, length, commits, object: None, update: None };
     request(FILE_BLOCKS + 2, Change::Complete(complete)).await?;
     Ok(blocks)
 }

@@ -151,6 +151,7 @@ fn status() -> FileStatus {
         policy: DirectoryPolicy::default(),
         changed_below: None,
         link_target: None,
+        first_inode: None,
     }
 }
 

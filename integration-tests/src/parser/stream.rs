@@ -109,6 +109,7 @@ fn write_request() -> BlockRequest {
         trace: "4bf92f35".into(),
         identify: false,
         backup: None,
+        copies: Vec::new(),
         operation: Some(block_request::Operation::Write(write)),
     }
 }
@@ -138,6 +139,7 @@ pub(super) fn stream_message_seeds() -> Vec<Vec<u8>> {
         trace: "4bf92f35".into(),
         identify: false,
         backup: None,
+        copies: Vec::new(),
         operation: Some(block_request::Operation::Read(read)),
     };
     let failure = BlockFailure {

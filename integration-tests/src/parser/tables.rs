@@ -139,8 +139,8 @@ fn state(deleted: bool) -> MemoryTables {
             root_value: vec![8; 32].into(),
             node_ids: vec![1, 2],
         };
-        let complete =
-            CompleteCommand { inode_id: inode, length: 4096, commits: vec![commit], object: None };
+        let (inode_id, commits) = (inode, vec![commit]);
+        let complete = CompleteCommand { inode_id, length: 4096, commits, ..Default::default() };
         run(Order::Complete(complete), Some(10 + sequence));
     }
     run(Order::Delete(DeleteCommand { path: "/d/g".into(), recursive: false }), Some(30));

@@ -40,6 +40,7 @@ mod random_writes;
 mod readme;
 mod resources;
 mod security;
+mod small_series;
 mod small_windows;
 mod snapshot_diff;
 mod snapshots;

@@ -139,3 +139,12 @@ async fn write_the_layered_fixture() {
     cluster.datanodes[0].server.kill();
     fixture.pack(cluster.folder());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hadoop_client_reads_patched_blocks() {
+    let cluster = Cluster::start(1).await;
+    fill(&cluster.client().await, 1).await;
+    let client = crate::hadoop::hadoop_client(&cluster);
+    let file = client.open(FILE).await.unwrap().unwrap();
+    assert!(file.read_all().await.unwrap() == expected(EDITS.len()));
+}

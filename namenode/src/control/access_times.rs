@@ -80,6 +80,7 @@ mod tests {
             policy: DirectoryPolicy::default(),
             changed_below: None,
             link_target: None,
+            first_inode: None,
         }
     }
 

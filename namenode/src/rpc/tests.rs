@@ -154,6 +154,7 @@ impl Server {
             length: fake_datanode::LENGTH,
             commits: vec![commit(created.first.as_ref().unwrap(), nodes)],
             object: None,
+            update: None,
         };
         answer(self.client().complete(request).await).unwrap();
     }

@@ -290,6 +290,7 @@ impl From<FileStatus> for wire::FileStatus {
             group: status.group,
             permissions: status.permissions.bits(),
             has_acl: status.permissions.has_acl(),
+            first_inode_id: status.first_inode.unwrap_or_default().0,
             is_link: status.link_target.is_some(),
             link_target: status.link_target.unwrap_or_default(),
             accessed_ms: status.accessed_ms,
@@ -348,6 +349,7 @@ impl TryFrom<wire::FileStatus> for FileStatus {
             policy: status.policy.unwrap_or_default().into(),
             changed_below: status.changed_below,
             link_target: (is_file && status.is_link).then_some(status.link_target),
+            first_inode: (status.first_inode_id != 0).then_some(InodeId(status.first_inode_id)),
         })
     }
 }

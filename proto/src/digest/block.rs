@@ -161,15 +161,15 @@ impl BlockTree {
 
     /// Returns the digest of the bytes pushed so far, or `None` if there are none. Blocks are never empty.
     pub fn digest(&self) -> Option<BlockDigest> {
-        let chaining_value = subtree_value(&self.groups)?;
-        let root_value = (self.file_offset == 0).then(|| match self.groups.len() {
-            0 | 1 => self.first_root,
-            leaves => {
-                let (left, right) = self.groups.split_at(left_leaves(leaves));
-                Some(merge_root(&subtree_value(left)?, &subtree_value(right)?))
-            }
-        });
-        Some(BlockDigest { chaining_value, root_value: root_value.flatten() })
+        let is_first = self.file_offset == 0;
+        if let [chaining_value] = self.groups[..] {
+            let root_value = self.first_root.filter(|_| is_first);
+            return Some(BlockDigest { chaining_value, root_value });
+        }
+        let (left, right) = self.groups.split_at(left_leaves(self.groups.len()));
+        let (left, right) = (subtree_value(left)?, subtree_value(right)?);
+        let root_value = is_first.then(|| merge_root(&left, &right));
+        Some(BlockDigest { chaining_value: merge(&left, &right), root_value })
     }
 
     /// Returns all nodes of the tree in the order in which the replica's checksum file (sidecar) stores them. See

@@ -19,8 +19,6 @@ use crate::tree::local_tree::{self, LocalEntry, LocalKind};
 
 /// How many entries ahead of the uploads the directories are created.
 const LOOK_AHEAD: usize = 128;
-/// The size up to which datanodes pack a file's replicas.
-const TINY_BYTES_MAX: u64 = 64 << 10;
 
 /// One file to upload.
 #[derive(Debug)]
@@ -33,13 +31,9 @@ pub(crate) struct PutJob {
     pub(crate) kind: LocalKind,
     /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is uploaded.
     pub(crate) inside: Option<DirectoryGuard>,
-    may_share_slot: bool,
 }
 
 impl Job for PutJob {
-    fn is_tiny(&self) -> bool {
-        self.may_share_slot && self.bytes().is_some_and(|bytes| bytes <= TINY_BYTES_MAX)
-    }
     fn bytes(&self) -> Option<u64> {
         match self.kind {
             LocalKind::File(bytes) => Some(bytes),
@@ -63,8 +57,6 @@ pub(super) struct PutTree {
     /// Whether the current source's subdirectories may be created concurrently, with their parents. That needs its own
     /// directory to exist. With `--preserve`, the traversal must enter each directory.
     pub(super) creates_ahead: Arc<AtomicBool>,
-    /// Whether tiny files may exceed the number of slots.
-    pub(super) shares_slots: bool,
 }
 
 impl PutTree {
@@ -134,7 +126,7 @@ impl Tree for PutTree {
         }
         let target = target_of(root, &at.relative, &source)?;
         let inside = self.way.as_mut().and_then(|way| way.go_to(&at.relative));
-        Ok(Some(PutJob { source, target, kind, inside, may_share_slot: self.shares_slots }))
+        Ok(Some(PutJob { source, target, kind, inside }))
     }
 
     async fn create_directory(&mut self, at: &Position, job: PutJob) -> Result<(), CommandError> {

@@ -21,7 +21,7 @@ use crate::transfer::destination::remote_path;
 use crate::transfer::preserve::{DirectoryStack, finish_beside, finish_restore, way};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::traversal::{self, Position, Tree, Walk, walk_cluster};
-use crate::transfer::{self, SLOTS_DEFAULT, links};
+use crate::transfer::{self, Slots, links};
 use crate::tree::expansion::expand;
 use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
@@ -108,7 +108,7 @@ pub(super) async fn run(
             session.progress.clone(),
         );
         let output = &mut session.output;
-        let slots = session.settings.parallel.unwrap_or(SLOTS_DEFAULT);
+        let slots = Slots::for_storing(session.settings.parallel);
         let report = |record: Option<CopiedRecord>| {
             let Some(record) = record else { return Ok(()) };
             (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + record.bytes);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_client::{ClientError, FileWriter, WriteReport};
+use doldam_client::{ClientError, EntryChange, FileWriter, WriteReport};
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_runtime::tasks::spawn_detached;
 use futures::future::BoxFuture;
@@ -130,9 +130,15 @@ impl BudgetedWriter {
         self.state.lock().await.as_mut().ok_or_else(ended)?.sink.sync().await
     }
 
-    /// See [`FileWriter::close`].
-    pub(crate) async fn close(self) -> Result<WriteReport, ClientError> {
+    /// See [`FileWriter::close`] and [`FileWriter::change_at_close`].
+    pub(crate) async fn close(
+        self,
+        change: Option<EntryChange>,
+    ) -> Result<WriteReport, ClientError> {
         let state = self.into_state().await?; // Its reservations last until this returns.
+        if let Some(change) = change {
+            state.sink.change_at_close(change);
+        }
         state.sink.close().await
     }
 

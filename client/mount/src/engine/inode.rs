@@ -69,6 +69,7 @@ impl Version {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Stored {
     pub(crate) id: InodeId,
+    pub(crate) first_id: Option<InodeId>,
     pub(crate) kind: Kind,
     pub(crate) version: Version,
     pub(crate) mode: u32,
@@ -80,6 +81,13 @@ pub(crate) struct Stored {
     pub(crate) link_target: Option<String>,
     /// Only a listing reports this.
     pub(crate) has_no_user_xattrs: bool,
+}
+
+impl Stored {
+    /// Returns the id that stays the same through the edits of an S3 version.
+    pub(crate) fn identity(&self) -> InodeId {
+        self.first_id.unwrap_or(self.id)
+    }
 }
 
 /// When a query was sent, or a change was confirmed.

@@ -7,7 +7,7 @@ pub(crate) mod handles;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use doldam_client::{FsPath, PinnedPath};
+use doldam_client::{EntryChange, FsPath, Permissions, PinnedPath};
 use doldam_proto::limits::PATH_DEPTH_MAX;
 use doldam_proto::path::SNAPSHOT_DIR;
 use rustix::io::Errno;
@@ -140,11 +140,11 @@ impl Table {
             Some((ino, inode)) if inode.presence == Presence::New || inode.known > at.sequence => {
                 return self.count_lookup(ino);
             }
-            Some((ino, inode)) if inode.stored.id == stored.id => ino,
+            Some((ino, inode)) if inode.stored.identity() == stored.identity() => ino,
             _ if self.is_in_snapshot(parent) || name == SNAPSHOT_DIR => {
                 SNAPSHOT_INOS + self.next_number()
             }
-            // Its number is that of a later S3 version, which this mount has written in its place.
+            // Its number is that of a later S3 version, which an edit has put in its place.
             _ if self.inodes.get(&stored.id.0).is_some_and(|it| it.stored.id != stored.id) => {
                 SPARE_INOS + self.next_number()
             }
@@ -181,7 +181,7 @@ impl Table {
         let inode = self.inodes.get_mut(&ino).ok_or(Errno::STALE)?;
         let old = &inode.stored;
         // The mount stays at its path if the mounted directory is recreated.
-        if old.kind != stored.kind || (old.id != stored.id && ino != ROOT) {
+        if old.kind != stored.kind || (old.identity() != stored.identity() && ino != ROOT) {
             return Err(Errno::STALE);
         }
         inode.in_place_until = inode.in_place_until.max(at.uptime + TTL);
@@ -226,6 +226,17 @@ impl Table {
         if let Some(inode) = self.inodes.get_mut(&ino) {
             inode.touch(at);
         }
+    }
+
+    /// Shows the mode and the times of a `change` that the namenode will get later.
+    pub(crate) fn presume(&mut self, ino: u64, change: &EntryChange, at: Moment) -> Outcome {
+        let inode = self.get_mut(ino)?;
+        let stored = &mut inode.stored;
+        stored.mode = change.permissions.map_or(stored.mode, Permissions::bits);
+        stored.modified_ms = change.modified_ms.unwrap_or(stored.modified_ms);
+        stored.accessed_ms = change.accessed_ms.unwrap_or(stored.accessed_ms);
+        inode.touch(at);
+        Ok(())
     }
 
     /// Records that this mount has renamed `ino` to `place`, or deleted it.

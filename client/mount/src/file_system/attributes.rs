@@ -118,13 +118,22 @@ impl FileSystem {
         if wanted != EntryChange::default() {
             let file = self.file(ino);
             let mut content = file.content.write().await;
+            if self.defer(ino, &mut content, &wanted)? {
+                return self.attr(ino);
+            }
             if wanted.modified_ms.is_some() {
                 // A later commit would overwrite the time.
                 self.commit(&file, &mut content, Save::All).await.map_err(lost_writes)?;
             }
             self.publish(&file, &mut content).await.map_err(lost_writes)?;
-            let located = self.locate(ino, None).await?;
-            self.change(ino, &located.path, wanted).await?;
+            match self.change_in_place(ino, wanted.clone()).await {
+                // Another client's edit may have given an S3 version a new inode.
+                Err(Errno::STALE) => {
+                    self.revalidate(ino).await?;
+                    self.change_in_place(ino, wanted).await?;
+                }
+                changed => changed?,
+            }
         }
         self.attr(ino)
     }
@@ -135,6 +144,11 @@ impl FileSystem {
         let resized = self.resize(opened.handle, size, true).await;
         let closed = resized.and(self.close(opened.handle).await);
         if has_draft { closed.map_err(lost_writes) } else { closed }
+    }
+
+    pub(super) async fn change_in_place(&self, ino: u64, change: EntryChange) -> Outcome {
+        let located = self.locate(ino, None).await?;
+        self.change(ino, &located.path, change).await
     }
 
     fn change<'a>(&'a self, ino: u64, path: &'a FsPath, mut change: EntryChange) -> Step<'a> {

@@ -201,7 +201,7 @@ impl FileSystem {
         let mut kept = file.reader.lock();
         self.table.lock().compare(file.ino, version, truncations);
         if let Some((old, before)) = &*kept
-            && Version::of(old.status()) == version
+            && (old.status().inode, Version::of(old.status())) == (reader.status().inode, version)
             && truncations == *before
         {
             return Ok(Arc::clone(old));
@@ -212,10 +212,11 @@ impl FileSystem {
     }
 
     fn current_reader(&self, file: &File) -> Option<Arc<Reader>> {
-        let version = self.table.lock().get(file.ino).ok()?.stored.version;
+        let Stored { id, version, .. } = self.table.lock().get(file.ino).ok()?.stored;
         let (reader, _) = file.reader.lock().clone()?;
         let is_compared = !self.table.lock().has_view(file.ino, View::Changed);
-        (is_compared && Version::of(reader.status()) == version).then_some(reader)
+        let status = reader.status();
+        (is_compared && (status.inode, Version::of(status)) == (id, version)).then_some(reader)
     }
 
     /// Returns a reader of the committed file. The caller holds its content exclusively.

@@ -243,7 +243,7 @@ impl FileSystem {
     }
 
     fn cluster_locks<'l>(&self, file: &File, locks: &'l mut Locks) -> Outcome<&'l mut FileLocks> {
-        let id = self.table.lock().get(file.ino)?.stored.id;
+        let id = self.table.lock().get(file.ino)?.stored.identity();
         Ok(locks.cluster.get_or_insert_with(|| FileLocks::new(self.take_lease(None), id)))
     }
 
@@ -263,7 +263,7 @@ impl FileSystem {
         wait: bool,
     ) -> Step<'a, Option<LockRange>> {
         Box::pin(async move {
-            let id = self.table.lock().get(file.ino)?.stored.id;
+            let id = self.table.lock().get(file.ino)?.stored.identity();
             let tested = match &file.locks.lock().await.cluster {
                 Some(cluster) => cluster.test(range, wait),
                 None => FileLocks::new(self.client.clone(), id).test(range, wait),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use rustix::io::Errno;
 
-use super::writing::Content;
+use super::writing::{Content, Save};
 use super::{FileSystem, Step, failed};
 use crate::engine::inode::Presence;
 
@@ -52,6 +52,9 @@ impl FileSystem {
                 return Ok(());
             }
             let saved = match (&mut *content, draft) {
+                (Content { deferred: Some(_), .. }, _) => {
+                    return self.commit(&file, &mut content, Save::Data).await;
+                }
                 // Closing the writer would cost a version in history, and a verification of the last block.
                 (Content { writer: Some(writer), .. }, _) => {
                     let synced = writer.sync().await.map_err(failed);

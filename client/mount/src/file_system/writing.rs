@@ -6,7 +6,9 @@
 use std::sync::atomic::Ordering;
 
 use doldam_client::locks::Fence;
-use doldam_client::{Client, ClientError, FileWriter, FsPath, WriteOptions, WriteReport};
+use doldam_client::{
+    Client, ClientError, EntryChange, FileWriter, FsPath, WriteOptions, WriteReport,
+};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use tracing::warn;
@@ -40,6 +42,8 @@ pub(super) struct Content {
     pub(super) fence: Option<Fence>,
     /// Whether the file is an S3 version. It cannot be appended to, so each commit replaces it.
     pub(super) is_version: bool,
+    /// The mode and times that the first commit of a new file also sets.
+    pub(super) deferred: Option<EntryChange>,
 }
 
 impl Content {
@@ -49,7 +53,7 @@ impl Content {
     }
 
     async fn abandon(&mut self) {
-        self.lease = None;
+        (self.lease, self.deferred) = (None, None);
         if let Some(writer) = self.writer.take() {
             // If the abort fails too, the lease expires.
             Box::pin(writer.abandon()).await.ok();
@@ -217,6 +221,9 @@ impl FileSystem {
 
     fn begin_edit(&self, handle: u64, file: &File, content: &mut Content) -> Outcome<Draft> {
         let draft = self.table.lock().begin_edit(handle)?;
+        if let Some(deferred) = &mut content.deferred {
+            deferred.modified_ms = None;
+        }
         if self.staged(file, content).is_none() {
             content.stage = None;
         }
@@ -341,8 +348,13 @@ impl FileSystem {
     async fn close_stream(&self, file: &File, content: &mut Content, size: u64) -> Outcome {
         *file.reader.lock() = None;
         let writer = content.writer.take().ok_or(Errno::IO)?;
-        let report = writer.close().await.map_err(failed)?;
-        self.committed(file.ino, &report, size, content.lease.take())
+        let deferred = content.deferred.take();
+        let report = writer.close(deferred.clone()).await.map_err(failed)?;
+        self.committed(file.ino, &report, size, content.lease.take())?;
+        match deferred {
+            Some(change) => self.finish_deferred(file.ino, change, &report.status).await,
+            None => Ok(()),
+        }
     }
 
     /// Records a commit, which must have given the file `size` bytes.

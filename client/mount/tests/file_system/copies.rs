@@ -4,8 +4,7 @@ use doldam_client::XattrMode;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_mount::{Errno, ROOT};
 use doldam_proto::object::VersionPath;
-use doldam_proto::wire::object_command::Change;
-use doldam_proto::wire::{ListKeysRequest, ObjectName, VersioningCommand, versioning_command};
+use doldam_proto::wire::ListKeysRequest;
 
 use super::Mount;
 
@@ -47,9 +46,7 @@ async fn only_a_whole_file_is_copied_by_the_datanodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_commit_in_a_bucket_with_versioning_is_a_version() {
     let mount = Mount::start(1).await;
-    let bucket = ObjectName { bucket: "/m".to_owned(), key: String::new() };
-    let enable = VersioningCommand { change: Some(versioning_command::Change::IsEnabled(true)) };
-    mount.other.change_object(bucket.clone(), Change::Versioning(enable)).await.unwrap();
+    let bucket = mount.enable_versioning().await;
     let (file, mut expected) = (mount.open(ROOT, "f", false).await, vec![bytes(1, 300_000)]);
     mount.write(file, 0, &expected[0]).await.unwrap();
     mount.fs.fsync(file.handle).await.unwrap();
@@ -75,4 +72,17 @@ async fn each_commit_in_a_bucket_with_versioning_is_a_version() {
         let path = VersionPath { bucket: "/m", id: version.version_id, moment: "", key: "f" };
         assert!(mount.other.read(path.to_string()).await.unwrap() == expected, "{path}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_creator_of_a_read_only_version_can_edit_it() {
+    let mount = Mount::start(1).await;
+    mount.enable_versioning().await;
+    let (_, file) = mount.fs.create(ROOT, "f", 0o444, 0, super::READ_WRITE).await.unwrap();
+    for bytes in [&b"xy"[..], b"z"] {
+        mount.fs.write(file.handle, 0, bytes, false).await.unwrap();
+    }
+    mount.fs.fsync(file.handle).await.unwrap();
+    assert_eq!(mount.other.read("/m/f").await.unwrap()[..], *b"zy");
+    assert_eq!(mount.other.stat("/m/f").await.unwrap().permissions.bits(), 0o444);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use doldam_client::ClientConfig;
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::Layout;
-use doldam_mount::{Errno, FileSystem, Lock, LockRange, ROOT, Settings};
+use doldam_mount::{Errno, FileSystem, Lock, LockRange, ROOT, SetAttr, Settings};
 
 use super::{Mount, READ_WRITE};
 
@@ -28,7 +28,17 @@ async fn open(fs: &FileSystem) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_mounts_count_under_a_lock_through_a_restart_of_the_namenode() {
-    let mut mount = Mount::start(1).await;
+    count_and_restart(Mount::start(1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_holds_through_the_versions_of_a_file() {
+    let mount = Mount::start(1).await;
+    mount.enable_versioning().await;
+    count_and_restart(mount).await;
+}
+
+async fn count_and_restart(mut mount: Mount) {
     let (one, other) = (Arc::clone(&mount.fs), second(&mount).await);
     let first = open(&one).await;
     one.write(first, 0, &[0], false).await.unwrap();
@@ -84,4 +94,26 @@ async fn the_lock_of_a_mount_that_has_died_expires() {
     dead.lock(lock(open(&dead).await, 0, 0, true), AT_ONCE).await.unwrap();
     drop(dead);
     mount.fs.lock(lock(open(&mount.fs).await, 0, 0, true), Some(pending())).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_current_version_decides_who_may_lock_a_file() {
+    let mount = Mount::start(1).await;
+    mount.enable_versioning().await;
+    let owner = second(&mount).await;
+    let (attr, file) = owner.create(ROOT, "f", 0o600, 0, READ_WRITE).await.unwrap();
+    let edit = async |offset| {
+        owner.write(file.handle, offset, b"xy", false).await.unwrap();
+        owner.fsync(file.handle).await.unwrap();
+    };
+    let mode = |mode| SetAttr { mode: Some(mode), ..SetAttr::default() };
+    edit(0).await;
+    edit(1).await;
+    owner.setattr(attr.ino, mode(0o666)).await.unwrap();
+    let own = mount.open(ROOT, "f", false).await;
+    mount.fs.lock(lock(own.handle, 0, 0, true), AT_ONCE).await.unwrap();
+    mount.write(own, 0, b"z").await.unwrap();
+    mount.fs.unlock(lock(own.handle, 0, 0, true)).await.unwrap();
+    owner.setattr(attr.ino, mode(0o600)).await.unwrap();
+    assert_eq!(mount.fs.lock(lock(own.handle, 0, 0, true), AT_ONCE).await, Err(Errno::NOLCK));
 }

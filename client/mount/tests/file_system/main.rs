@@ -4,6 +4,7 @@
 
 mod cases;
 mod copies;
+mod deferred;
 mod locks;
 mod model;
 mod races;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 use doldam_client::{Client, ClientConfig};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_mount::{Attr, Errno, FileSystem, OpenMode, SetAttr, Settings};
+use doldam_proto::wire::object_command::Change;
+use doldam_proto::wire::{ObjectName, VersioningCommand, versioning_command};
 
 const READ_WRITE: OpenMode =
     OpenMode { read: true, write: true, truncate: false, exclusive: false };
@@ -101,6 +104,15 @@ impl Mount {
         self.fs.releasedir(handle);
         assert_eq!(names[..2], [".", ".."]);
         names.split_off(2)
+    }
+
+    /// Returns the name of the mounted directory as a bucket.
+    async fn enable_versioning(&self) -> ObjectName {
+        let bucket = ObjectName { bucket: "/m".to_owned(), key: String::new() };
+        let enable =
+            VersioningCommand { change: Some(versioning_command::Change::IsEnabled(true)) };
+        self.other.change_object(bucket.clone(), Change::Versioning(enable)).await.unwrap();
+        bucket
     }
 
     async fn names_in_cluster(&self) -> Vec<String> {

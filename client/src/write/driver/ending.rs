@@ -27,9 +27,9 @@ impl OpenWrite {
         commits: Vec<BlockCommit>,
     ) -> Result<(FileStatus, u32), ClientError> {
         self.settled = true;
-        let object = self.object_end.as_deref();
+        let (object, update) = (self.object_end.as_deref(), self.update.take());
         let completed =
-            self.inner.metadata.complete(self.inode, length, commits, object, &self.trace);
+            self.inner.metadata.complete(self.inode, length, commits, object, update, &self.trace);
         completed.await.inspect_err(|error| self.settled = error.refusal().is_none())
     }
 

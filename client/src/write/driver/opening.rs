@@ -56,8 +56,16 @@ impl OpenWrite {
                 }
                 created => created?,
             };
-            let Created { inode, block_bytes, durability, first, is_object, is_spare, completed } =
-                created;
+            let Created {
+                inode,
+                block_bytes,
+                durability,
+                first,
+                is_object,
+                is_spare,
+                completed,
+                ..
+            } = created;
             let mut write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
             write.is_spare = is_spare;
             write.settled = completed.is_some();
@@ -148,6 +156,7 @@ impl OpenWrite {
             durability,
             trace,
             object_end: None,
+            update: None,
             rewritten: 0,
             is_spare: false,
             completed: None,

@@ -418,6 +418,7 @@ fn finish(
         policy: DirectoryPolicy::default(),
         changed_below: None,
         link_target: None,
+        first_inode: None,
     };
     File { status, blocks }
 }

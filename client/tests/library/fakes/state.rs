@@ -128,6 +128,7 @@ impl State {
             policy: DirectoryPolicy::default(),
             changed_below: None,
             link_target: None,
+            first_inode: None,
         };
         tables.files.insert(path.to_owned(), File { status, blocks });
     }

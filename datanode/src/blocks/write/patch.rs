@@ -62,8 +62,11 @@ impl Patcher {
         };
         // The copy reports what is wrong with this replica, and turns to the others.
         let is_old = |groups: &Vec<_>| {
-            replica.sidecar.header().file_offset == source.offset
-                && groups_match_hash(groups, &source.chaining_value)
+            // The header has a hash of all stored nodes, so only a prefix needs its tree computed.
+            let header = replica.sidecar.header();
+            header.file_offset == source.offset
+                && ((header.length, header.value) == (source.length, source.chaining_value)
+                    || groups_match_hash(groups, &source.chaining_value))
         };
         let Some(groups) = replica.groups(source.length).ok().filter(is_old) else {
             return Ok(None);

@@ -3,6 +3,7 @@
 //! No task owns the queue. The writer that brings it to the [`Pacer`]'s target starts a batch, and so does any writer
 //! that has waited for [`LINGER_MAX`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,15 @@ use crate::engine::replica::ReplicaKey;
 /// How long a block waits for others.
 const LINGER_MAX: Duration = Duration::from_millis(5);
 
+/// A small block that has all its bytes.
+pub(crate) struct Received {
+    pub(crate) partial: PartialReplica,
+    pub(crate) tree: BlockTree,
+    pub(crate) digest: BlockDigest,
+}
+
 struct Job {
-    partial: PartialReplica,
-    tree: BlockTree,
-    digest: BlockDigest,
+    block: Received,
     done: oneshot::Sender<Result<(), StoreError>>,
 }
 
@@ -44,7 +50,7 @@ struct Queued<'a>(&'a PublishQueue, ReplicaKey);
 
 impl Queued<'_> {
     fn is_waiting(&self) -> bool {
-        self.0.0.lock().jobs.iter().any(|job| job.partial.key == self.1)
+        self.0.0.lock().jobs.iter().any(|job| job.block.partial.key == self.1)
     }
 }
 
@@ -70,7 +76,7 @@ impl PartialReplica {
         let (done, mut published) = oneshot::channel();
         let is_full = {
             let mut state = queued.0.0.lock();
-            state.jobs.push(Job { partial: self, tree, digest, done });
+            state.jobs.push(Job { block: Received { partial: self, tree, digest }, done });
             state.jobs.len() == state.pacer.target()
         };
         if !is_full && let Ok(result) = timeout(LINGER_MAX, &mut published).await {
@@ -95,25 +101,41 @@ fn publish_batch(storage: &Storage) {
         *running += 1;
         std::mem::take(jobs)
     };
-    let mut records = Vec::with_capacity(jobs.len());
-    let add = |job: &Job| {
-        Ok(job.partial.record(&job.tree, &job.digest)?.map(|record| records.push(record)))
-    };
-    let added: Vec<Result<Option<()>, StoreError>> = jobs.iter().map(add).collect();
-    // If the pack fails, the blocks are published as files.
-    let mut slots = storage.packs.append(records).unwrap_or_default().into_iter();
-    let publish =
-        |(Job { partial, tree, digest, done }, added): (Job, Result<Option<()>, StoreError>)| {
-            (
-                done,
-                added.and_then(|added| {
-                    partial.publish_as(added.and_then(|()| slots.next()), &tree, &digest, true)
-                }),
-            )
-        };
-    let results: Vec<_> = jobs.into_iter().zip(added).map(publish).collect();
+    let (blocks, writers): (Vec<_>, Vec<_>) =
+        jobs.into_iter().map(|it| (it.block, it.done)).unzip();
+    let results = publish_in(storage, blocks);
     queue.lock().running -= 1;
-    for (done, result) in results {
+    for (done, result) in writers.into_iter().zip(results) {
         _ = done.send(result); // The writer may have stopped.
     }
+}
+
+/// Publishes `blocks` without waiting for others, with one sync for each data directory. Performs blocking I/O.
+pub(crate) fn publish_together(
+    mut blocks: Vec<Received>,
+) -> BTreeMap<ReplicaKey, Result<(), StoreError>> {
+    let mut results = BTreeMap::new();
+    while let Some(storage) = blocks.first().map(|first| Arc::clone(first.partial.storage())) {
+        let is_there = |block: &mut Received| Arc::ptr_eq(block.partial.storage(), &storage);
+        let there: Vec<_> = blocks.extract_if(.., is_there).collect();
+        let keys: Vec<_> = there.iter().map(|block| block.partial.key).collect();
+        let _small = storage.volume.pacer.small_sync();
+        results.extend(keys.into_iter().zip(publish_in(&storage, there)));
+    }
+    results
+}
+
+fn publish_in(storage: &Storage, blocks: Vec<Received>) -> Vec<Result<(), StoreError>> {
+    let mut records = Vec::with_capacity(blocks.len());
+    let add =
+        |it: &Received| Ok(it.partial.record(&it.tree, &it.digest)?.map(|it| records.push(it)));
+    let added: Vec<Result<Option<()>, StoreError>> = blocks.iter().map(add).collect();
+    // If the pack fails, the blocks are published as files.
+    let mut slots = storage.packs.append(records).unwrap_or_default().into_iter();
+    let mut results = Vec::with_capacity(blocks.len());
+    for (Received { partial, tree, digest }, added) in blocks.into_iter().zip(added) {
+        let slot = added.map(|added| added.and_then(|()| slots.next()));
+        results.push(slot.and_then(|slot| partial.publish_as(slot, &tree, &digest, true)));
+    }
+    results
 }

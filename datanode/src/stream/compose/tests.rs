@@ -153,3 +153,47 @@ async fn a_failed_compose_leaves_no_files() {
     let response: wire::BlockResponse = connection.recv_message().await.unwrap();
     assert!(matches!(response.kind, Some(Kind::Failure(_))), "{response:?}");
 }
+
+/// Sends one request that copies each of `sources` to the block `NEW` plus its index, and returns the responses.
+async fn copy_together(node: &TestNode, sources: Vec<LocatedBlock>) -> Vec<Kind> {
+    let copy = |(number, source)| {
+        let compose = composed(0, vec![BlockPiece::whole(source)]);
+        request(BlockOperation::Compose(ComposeBlock { id: key(number).block, ..compose }))
+    };
+    let copies: Vec<_> = (NEW..).zip(sources).map(copy).collect();
+    let (mut connection, count) = (node.connect().await, copies.len());
+    connection.send_message(&wire::BlockRequest { copies, ..Default::default() }).await.unwrap();
+    let mut responses = Vec::new();
+    while responses.len() <= count && !matches!(responses[..], [Kind::Failure(_)]) {
+        responses.extend(connection.recv_message::<wire::BlockResponse>().await.unwrap().kind);
+    }
+    responses
+}
+
+#[tokio::test]
+async fn small_blocks_are_copied_together_and_fail_separately() {
+    let (here, there) = (TestNode::start(1).await, TestNode::start(2).await);
+    let contents = [bytes(1), bytes(GROUP_BYTES as usize), bytes(70_000), bytes(9), bytes(500)];
+    let mut sources = Vec::new();
+    for ((number, content), node) in (1..).zip(&contents).zip([&here, &there, &here, &here, &here])
+    {
+        put(key(number), content, &[node], Durability::All).await.unwrap();
+        sources.push(located(key(number), content, vec![node.address()]));
+    }
+    sources[3].chaining_value = sources[0].chaining_value;
+    let responses = copy_together(&here, sources.clone()).await;
+    let is_done: Vec<_> = responses.iter().map(|kind| matches!(kind, Kind::Done(_))).collect();
+    assert_eq!(is_done, [false, true, true, false, false, true], "{responses:?}");
+    let mut connection = here.connect().await;
+    for index in [0, 1, 4] {
+        let (content, copy) = (&contents[index], key(NEW + index as u64));
+        let (digest, length) = (tree_of(0, content).1, content.len() as u64);
+        assert!(
+            read_verified(&mut connection, copy, &digest, 0, length).await.unwrap() == *content
+        );
+    }
+    for too_much in [vec![sources[0].clone(); 65], vec![sources[1].clone(); 17]] {
+        let responses = copy_together(&here, too_much).await;
+        assert!(matches!(&responses[..], [Kind::Failure(it)] if it.code() == Code::BadRequest));
+    }
+}

@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use doldam_client::Permissions;
 use doldam_client::objects::{NewObject, ObjectWriter, StoredObject};
-use doldam_proto::limits::NAME_BYTES_MAX;
+use doldam_proto::limits::{BLOCK_BYTES_MIN, NAME_BYTES_MAX};
 use doldam_proto::object::{ObjectPath, etag};
 use doldam_proto::path::SNAPSHOT_DIR;
 use doldam_proto::wire::object_command::Change;
@@ -78,6 +78,15 @@ impl Call<'_> {
                 })?;
             self.put_marker(object, attributes).await?;
             return Ok(Stored { tag, modified_ms: 0, version_id: 0 });
+        }
+        if expected.length.is_some_and(|length| (1..=BLOCK_BYTES_MIN).contains(&length)) {
+            let (bytes, tag) = self.read_body(body, expected, BLOCK_BYTES_MIN).await?;
+            let end = ObjectEnd {
+                tag: Some(tag.clone()),
+                attributes: Some(attributes),
+                ..ObjectEnd::default()
+            };
+            return Ok(Stored::of(tag, &self.client().put_object(&object, &bytes, end).await?));
         }
         let writer = self.client().create_object(&object, expected.length).await?;
         self.store(writer, body, expected, Some(attributes)).await

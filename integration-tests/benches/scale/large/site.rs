@@ -171,6 +171,7 @@ impl Site {
                     length: BLOCK_LENGTH,
                     commits: vec![commit(block.block_id, nodes)],
                     object: None,
+                    update: None,
                 };
                 service.complete(complete).await?;
                 Ok(())

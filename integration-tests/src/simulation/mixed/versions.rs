@@ -103,9 +103,7 @@ fn unless_refused<T>(result: Result<T, ClientError>) -> Result<(), ClientError> 
 async fn put(client: &Client, key: &str, bytes: &[u8]) -> Result<u64, ClientError> {
     let permissions = Some(Permissions::FILE);
     let object = NewObject { name: name(key), permissions, ..NewObject::default() };
-    let mut writer = client.create_object(&object, None).await?;
-    writer.file.write_chunk(bytes).await?;
-    Ok(writer.close(ObjectEnd::default()).await?.version_id)
+    Ok(client.put_object(&object, bytes, ObjectEnd::default()).await?.version_id)
 }
 
 async fn delete(

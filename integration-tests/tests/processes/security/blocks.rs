@@ -161,6 +161,28 @@ impl Caller {
         }
     }
 
+    /// Returns the error of each of several copies that are sent together, each with the token of its target.
+    async fn copy_errors(&self, copies: [(&Target, Operation); 3]) -> Vec<String> {
+        let connection =
+            BlockConnection::connect(&*self.0, &copies[0].0.node, self.1, Deadlines::default());
+        let mut connection = connection.await.unwrap();
+        let copies = copies.map(|(target, operation)| wire::BlockRequest {
+            operation: Some(operation),
+            token: target.token.clone(),
+            ..wire::BlockRequest::default()
+        });
+        let request = wire::BlockRequest { copies: copies.into(), ..wire::BlockRequest::default() };
+        connection.send_message(&request).await.unwrap();
+        let mut errors = Vec::new();
+        for _ in 0..=request.copies.len() {
+            let response = connection.recv_message::<wire::BlockResponse>().await.unwrap();
+            if let Some(block_response::Kind::Failure(failure)) = response.kind {
+                errors.push(failure.message);
+            }
+        }
+        errors
+    }
+
     async fn expect(&self, target: &Target, operation: Operation, reason: &str) {
         assert_contains(&self.refusal(target, operation).await.unwrap_or_default(), reason);
     }
@@ -187,6 +209,21 @@ fn stored_blocks(cluster: &Cluster) -> BTreeSet<(&str, String)> {
         }
     }
     blocks
+}
+
+async fn each_small_copy_needs_both_tokens(tls: &Caller, own: &Target, stored: &Target) {
+    let token = || stored.token.clone();
+    let copies = [
+        (own, compose(own.id, stored.id, Bytes::new())),
+        (own, compose(own.id + 1, stored.id, token())),
+        (stored, compose(stored.id, stored.id, token())),
+    ];
+    let errors = tls.copy_errors(copies).await;
+    for (index, reason) in
+        ["no block token", "another block", "another operation"].iter().enumerate()
+    {
+        assert_contains(&errors[index], reason);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,6 +279,7 @@ async fn every_block_operation_needs_its_own_token() {
         let other = issued[1].1.token.clone();
         tls.expect(own, build(own.id, stored.id, other), "another block").await;
     }
+    each_small_copy_needs_both_tokens(&tls, &issued[2].1, &stored).await;
 
     // Rotate the block token key twice. The previous key stays valid until its tokens expire, but the key before that
     // does not.

@@ -184,7 +184,13 @@ impl World {
         let commits = vec![self.part(1, length, nodes)];
         let inode_id = self.inode.0;
         self.apply(
-            Change::Complete(wire::CompleteCommand { inode_id, length, commits, object: None }),
+            Change::Complete(wire::CompleteCommand {
+                inode_id,
+                length,
+                commits,
+                object: None,
+                update: None,
+            }),
             true,
         );
         let append = wire::AppendCommand {

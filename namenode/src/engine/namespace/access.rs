@@ -42,7 +42,7 @@ use super::attributes::xattr;
 use super::resolve::{AncestorPath, ascend, parse};
 use super::tree::entry::{attributes_of, rename_of};
 use super::write::lease::find_write;
-use super::{NamespaceError, object, view};
+use super::{NamespaceError, object, versions, view};
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -155,12 +155,14 @@ pub(crate) fn check_lock(
     caller: &Caller,
     id: InodeId,
 ) -> Result<(), NamespaceError> {
-    let Some(record) = inodes::get(tables, id)?.filter(|it| it.owner != caller.user) else {
+    let Some(record) = versions::latest_edit(tables, id)?.filter(|it| it.owner != caller.user)
+    else {
         return Ok(());
     };
     let is_open_to = |access| entry::allows(&record, caller, &[access]);
-    let is_reached = match view::path_of(tables, id)? {
-        Some(path) => is_granted(check_access(tables, caller, &parse(&path)?, &[]))?,
+    // The file itself has no path if it is a noncurrent S3 version.
+    let is_reached = match view::path_of(tables, InodeId(record.parent_id))? {
+        Some(path) => is_granted(check_access(tables, caller, &parse(&path)?, &[Access::Enter]))?,
         None => true,
     };
     let may_open = is_reached && (is_open_to(Access::Read) || is_open_to(Access::Write));
@@ -489,6 +491,11 @@ impl ChangeCheck<'_> {
             return Ok(());
         };
         let (above, entry) = (Entry::read(self.tables, parent)?, Entry::read(self.tables, there)?);
+        // An edit of a version keeps the rights that it began with, like a patch. The owner could grant them anyway.
+        let is_edit = entry.record.version.is_some() && !write.pending.expected_digest.is_empty();
+        if is_edit && entry.record.owner == self.caller.user {
+            return Ok(());
+        }
         // The handler also rejects a path that is unlinked or too long.
         let AncestorPath::Path(path) = ascend(self.tables, there, &entry.record)? else {
             return Ok(());

@@ -66,6 +66,22 @@ pub(crate) fn place_of(record: &InodeRecord) -> Option<&Noncurrent> {
     record.version.as_ref()?.noncurrent.as_ref()
 }
 
+/// Returns the record of the current version if that continues the version `first`, and otherwise that of `first`.
+pub(super) fn latest_edit(
+    tables: &dyn Tables,
+    first: InodeId,
+) -> Result<Option<InodeRecord>, StoreError> {
+    let record = inodes::get(tables, first)?;
+    let Some(place) = record.as_ref().and_then(place_of) else { return Ok(record) };
+    let mut current = Some(InodeId(place.bucket_id));
+    for name in place.key.split('/') {
+        current = current.map(|parent| children::get(tables, parent, name)).transpose()?.flatten();
+    }
+    let continues =
+        |it: &InodeRecord| it.file.as_ref().is_some_and(|it| it.first_inode_id == first.0);
+    Ok(read(tables, current)?.map(|found| found.1).filter(continues).or(record))
+}
+
 pub(super) fn is_marker(record: &InodeRecord) -> bool {
     place_of(record).is_some_and(|at| at.is_marker)
 }

@@ -462,6 +462,7 @@ pub(super) fn status_of(
         policy: DirectoryPolicy::default(),
         changed_below: None,
         link_target: link::is_link(record).then(|| record.link_target.clone()),
+        first_inode: None,
     };
     if let Some(file) = &record.file {
         let digest = FileDigest::from_slice(&file.digest).ok_or_else(|| {
@@ -474,6 +475,7 @@ pub(super) fn status_of(
         status.digest = Some(digest);
         status.durability = Some(file.durability().into());
         status.being_written = file.pending.is_some();
+        status.first_inode = (file.first_inode_id != 0).then_some(InodeId(file.first_inode_id));
     }
     Ok(status)
 }

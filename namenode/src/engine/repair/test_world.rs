@@ -455,6 +455,7 @@ impl World {
             length: LENGTH,
             commits: vec![commit],
             object: None,
+            update: None,
         }));
         BlockId(created.block_id)
     }

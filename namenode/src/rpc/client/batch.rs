@@ -95,26 +95,31 @@ impl Batch<'_> {
     async fn run(&self, call: wire::BatchedCall) -> Result<Bytes, Status> {
         field_limit::check(&call.request)?;
         macro_rules! dispatch {
-            ($($method:ident $part:ident.$handler:ident $request:ident $audited:ident;)*) => {
+            ($($method:ident $part:ident.$handler:ident $request:ident $audited:ident $name:expr;)*) => {
                 match call.method() {
                     $(BatchedMethod::$method => {
                         let request = wire::$request::decode(call.request).map_err(|error| invalid(error.to_string()))?;
                         let mut paths = Vec::new();
                         request.$audited.append_paths(&mut paths);
+                        let name: fn(&wire::$request) -> Method = $name;
+                        let method = name(&request);
                         let handle = Box::pin(async {
                             Ok(self.api.$part.$handler(self.caller.clone()?, request).await?.encode_to_vec().into())
                         });
-                        (Method::$method, paths, handle as futures::future::BoxFuture<'_, Result<Bytes, FsError>>)
+                        (method, paths, handle as futures::future::BoxFuture<'_, Result<Bytes, FsError>>)
                     })*
                     BatchedMethod::Unspecified => return Err(invalid(format!("unknown method {}", call.method))),
                 }
             };
         }
         let (method, paths, handle) = dispatch! {
-            Mkdir files.mkdir MkdirRequest path;
-            Create writes.create CreateRequest path;
-            Complete writes.complete CompleteRequest inode_id;
-            Locate locator.locate LocateRequest path;
+            Mkdir files.mkdir MkdirRequest path |_| Method::Mkdir;
+            Create writes.create CreateRequest path |_| Method::Create;
+            Complete writes.complete CompleteRequest inode_id |_| Method::Complete;
+            Locate locator.locate LocateRequest path |_| Method::Locate;
+            Stat files.stat StatRequest path |_| Method::Stat;
+            GetXattrs files.get_xattrs GetXattrsRequest path |_| Method::GetXattrs;
+            ChangeEntry files.change_entry ChangeEntryRequest command super::entries::method_of;
         };
         let ClientApi { audit, gate, .. } = self.api;
         let trace = TraceId::from_peer(&call.trace);

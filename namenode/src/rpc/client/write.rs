@@ -28,6 +28,7 @@ use crate::control::shared_state::ClusterState;
 use crate::driver::Driver;
 use crate::driver::RequestContext;
 use crate::engine::cluster::capacity::Writer;
+use crate::engine::features::Level;
 use crate::engine::namespace::view;
 use crate::engine::namespace::write::create::change_of;
 use crate::engine::placement::SMALL_BYTES;
@@ -174,7 +175,15 @@ impl Writes {
             wire::Durability::Unspecified => wire::Durability::All,
             known => known,
         };
-        let may_complete = request.object.is_none();
+        let mut object = request.object.clone().map(Box::new);
+        let may_use_spare = match &object {
+            Some(it) => it.upload_id.is_empty() && self.driver.supports(Level::SafeDefaults)?,
+            None => true,
+        };
+        let spare = request.spare.clone().filter(|_| may_use_spare);
+        if let Some(object) = &mut object {
+            object.end.take_if(|_| spare.as_ref().is_none_or(|spare| spare.commit.is_none()));
+        }
         Ok(wire::CreateCommand {
             path: request.path.clone(),
             replication,
@@ -192,10 +201,10 @@ impl Writes {
             expected_digest: request.expected_digest.clone(),
             replaced_name: request.replaced_name.clone(),
             expected_bytes: request.expected_bytes,
-            object: request.object.clone().map(Box::new),
+            object,
             access: request.access.clone().map(Box::new),
-            spare: request.spare.clone().filter(|_| may_complete),
-            complete_empty: request.complete_empty && may_complete,
+            spare,
+            complete_empty: request.complete_empty && request.object.is_none(),
         })
     }
 
@@ -294,13 +303,15 @@ impl Writes {
         request: wire::CompleteRequest,
     ) -> Result<wire::CompleteResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
-        let wire::CompleteRequest { inode_id, length, commits, object, .. } = request;
+        let wire::CompleteRequest { inode_id, length, commits, object, update, .. } = request;
         self.placer.check_commits(client, inode_id, &commits)?;
+        let may_update = update.is_some() && self.driver.supports(Level::SafeDefaults)?;
         let command = wire::CompleteCommand {
             inode_id,
             length,
             commits: commits.clone(),
             object: object.map(Box::new),
+            update: update.filter(|_| may_update),
         };
         let outcome = self.driver.propose(Some(asked), Change::Complete(command)).await?;
         let Some(outcome::Kind::Complete(completed)) = outcome.kind else {

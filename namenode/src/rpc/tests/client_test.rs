@@ -60,6 +60,7 @@ async fn a_file_of_two_blocks_appears_atomically_when_it_is_completed() {
         length: block_bytes + LENGTH,
         commits: vec![commit(&second, &[node.id])],
         object: None,
+        update: None,
     };
     let completed = answer(client.complete(complete).await).unwrap();
     assert_eq!(completed.under_replicated_blocks, 0);

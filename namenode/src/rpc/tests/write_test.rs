@@ -62,7 +62,14 @@ impl Server {
         commits: Vec<wire::BlockCommit>,
     ) -> Result<wire::CompleteResponse, FsError> {
         let request = Some(self.request(client));
-        let request = wire::CompleteRequest { request, inode_id, length, commits, object: None };
+        let request = wire::CompleteRequest {
+            request,
+            inode_id,
+            length,
+            commits,
+            object: None,
+            update: None,
+        };
         answer(self.client().complete(request).await)
     }
 

@@ -75,6 +75,7 @@ fn status() -> impl Strategy<Value = FileStatus> {
                 },
                 changed_below: Some(created_ms),
                 link_target: None,
+                first_inode: None,
             };
             let Some((bits, digest, durability, length, replication)) = file else {
                 return directory;
@@ -90,6 +91,7 @@ fn status() -> impl Strategy<Value = FileStatus> {
                 policy: DirectoryPolicy::default(),
                 changed_below: None,
                 link_target: None,
+                first_inode: None,
                 ..directory
             }
         },

@@ -72,6 +72,7 @@ fn status_of(tables: &Tables, path: &str) -> Option<FileStatus> {
         policy: DirectoryPolicy::default(),
         changed_below: None,
         link_target: None,
+        first_inode: None,
     };
     let below = format!("{}/", path.trim_end_matches('/'));
     let has_files = || tables.files.keys().any(|file| file.starts_with(&below));
@@ -239,6 +240,12 @@ impl ClientService for Shared {
                     batched(ClientService::complete(self, unbatched(request)).await)
                 }
                 wire::BatchedMethod::Mkdir => batched(self.mkdir(unbatched(request)).await),
+                // A namenode of release 0.1.2 does not know these.
+                wire::BatchedMethod::Stat
+                | wire::BatchedMethod::GetXattrs
+                | wire::BatchedMethod::ChangeEntry => {
+                    batched(Answered::<()>::Err(Status::invalid_argument("calls: unknown method")))
+                }
                 wire::BatchedMethod::Unspecified => panic!("a batched call without a method"),
             }
         });

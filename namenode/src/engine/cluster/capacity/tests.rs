@@ -148,6 +148,7 @@ fn a_write_releases_its_space_however_it_ends() {
                 length: 10,
                 commits,
                 object: None,
+                update: None,
             })]
         },
         |(inode_id, _)| vec![Change::Abandon(wire::AbandonCommand { inode_id })],

@@ -204,7 +204,12 @@ pub(super) fn complete(
     }
     let write = require_write(txn, last.inode_id)?;
     let length = length_with(txn, &write, last)?;
-    let command =
-        CompleteCommand { inode_id: last.inode_id, length, commits: Vec::new(), object: None };
+    let command = CompleteCommand {
+        inode_id: last.inode_id,
+        length,
+        commits: Vec::new(),
+        object: None,
+        update: None,
+    };
     complete::complete(txn, &command)
 }

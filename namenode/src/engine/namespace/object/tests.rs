@@ -62,6 +62,7 @@ pub(crate) fn start(key: &str, conditions: Option<Conditions>, upload_id: &Bytes
             bucket: "/b".to_owned(),
             conditions,
             upload_id: upload_id.clone(),
+            end: None,
         })),
         ..create_command(&format!("/b/{key}"))
     })
@@ -91,6 +92,7 @@ pub(crate) fn fill(
         length: u64::from(first) * BLOCK + lengths.iter().sum::<u64>(),
         commits,
         object,
+        update: None,
     }
 }
 

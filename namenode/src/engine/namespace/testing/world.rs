@@ -457,7 +457,7 @@ pub(crate) fn appended(outcome: Outcome) -> AppendOutcome {
 }
 
 pub(crate) fn complete(inode_id: u64, length: u64, commits: Vec<BlockCommit>) -> Change {
-    Change::Complete(CompleteCommand { inode_id, length, commits, object: None })
+    Change::Complete(CompleteCommand { inode_id, length, commits, object: None, update: None })
 }
 
 pub(crate) fn completed_status(outcome: Outcome) -> CompleteOutcome {

@@ -97,7 +97,7 @@ pub(crate) fn rename_of(path: &str, change: &EntryRename) -> RenameCommand {
     }
 }
 
-fn update(
+pub(crate) fn update(
     txn: &mut Transaction<'_>,
     path: &FsPath,
     change: &EntryUpdate,

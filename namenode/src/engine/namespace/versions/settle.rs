@@ -40,7 +40,14 @@ pub(in crate::engine::namespace) fn settle(
             label(txn, id, before.as_deref(), InodeRecord::clone(after))?;
         }
     }
-    if let Kind::Complete(completed) = outcome
+    let completed = if let Kind::Create(created) = outcome {
+        created.completed.as_deref_mut()
+    } else if let Kind::Complete(completed) = outcome {
+        Some(completed)
+    } else {
+        None
+    };
+    if let Some(completed) = completed
         && let Some(status) = &completed.status
     {
         completed.version_id = id_of(&inodes::require(&txn.set, InodeId(status.inode_id))?);

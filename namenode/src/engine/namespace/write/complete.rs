@@ -5,7 +5,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{
-    BlockCommit, CompleteCommand, CompleteOutcome, FileRecord, InodeRecord, PendingWrite,
+    BlockCommit, CompleteCommand, CompleteOutcome, EntryUpdate, FileRecord, InodeRecord, ObjectEnd,
 };
 
 use super::block::commit_all;
@@ -14,10 +14,11 @@ use super::lease::{Write, release, require_blocks};
 use super::{patch, permissions};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::object;
-use crate::engine::namespace::resolve::{AncestorPath, ascend};
+use crate::engine::namespace::resolve::{AncestorPath, ascend, parse};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::tree::entry;
 use crate::engine::namespace::view::status_of;
-use crate::engine::records::{children, inodes, pending};
+use crate::engine::records::{children, format, inodes, pending};
 
 /// Commits the last blocks, and checks that all blocks add up to exactly `length` bytes. Adds the file's directory
 /// entry if it has none yet.
@@ -38,7 +39,8 @@ pub(crate) fn complete(
     let content = settle(txn, &write, command.length, Purpose::Close)?;
     let path = path_of_write(txn, &write)?;
     let under_replicated_blocks = content.under_replicated;
-    let record =
+    let is_new_file = !write.pending.visible && end.is_none();
+    let mut record =
         if let (Some(ObjectState::Part(part)), Some(end)) = (object::state(&write.pending), end) {
             let part = part.clone();
             object::part::finish(txn, write, part, command.length, &content, end)?
@@ -51,7 +53,19 @@ pub(crate) fn complete(
             }
             close(txn, write, command.length, &content)?
         };
-    let status = status_of(path, InodeId(command.inode_id), &record)?;
+    let inode = InodeId(command.inode_id);
+    // A file that replaces another may have got that one's owner.
+    if let Some(update) = command.update.as_deref()
+        && is_new_file
+        && txn.caller().is_none_or(|caller| caller.superuser || caller.user == record.owner)
+    {
+        let EntryUpdate { permissions, modified_ms, accessed_ms, .. } = *update;
+        let update = EntryUpdate { permissions, modified_ms, accessed_ms, ..Default::default() };
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+        entry::update(txn, &parse(&path)?, &update)?;
+        record = inodes::require(&txn.set, inode)?;
+    }
+    let status = status_of(path, inode, &record)?;
     Ok(Kind::Complete(CompleteOutcome {
         status: Some(status.into()),
         under_replicated_blocks,
@@ -64,12 +78,14 @@ pub(super) fn complete_new(
     txn: &mut Transaction<'_>,
     file: InodeId,
     block: Option<&BlockCommit>,
+    object: Option<Box<ObjectEnd>>,
 ) -> Result<CompleteOutcome, NamespaceError> {
     let command = CompleteCommand {
         inode_id: file.0,
         length: block.map_or(0, |block| block.length),
         commits: block.into_iter().cloned().collect(),
-        object: None,
+        object,
+        update: None,
     };
     let Kind::Complete(completed) = complete(txn, &command)? else {
         let what = "completing a file returned an unexpected outcome".to_owned();
@@ -149,7 +165,7 @@ pub(crate) fn link(
     let existing = children::get(&txn.set, parent, &write.inode.name)?;
     match existing {
         Some(existing) => {
-            replace_file(txn, existing, path, &write.pending)?;
+            replace_file(txn, existing, path, write)?;
             txn.overwrite_target_gone = write.pending.replaces && txn.versions.has_kept;
         }
         None if !write.pending.expected_digest.is_empty() => {
@@ -183,14 +199,15 @@ pub(crate) fn check_expected(
     Err(FsError::FileChanged { path: path.to_owned() })
 }
 
-/// Unlinks the file that the new one replaces.
+/// Unlinks the file that the new one replaces. If that is an S3 version, a write that has expected its digest is an
+/// edit. It keeps the identity under which mounts follow and lock the file.
 fn replace_file(
     txn: &mut Transaction<'_>,
     existing: InodeId,
     path: &str,
-    write: &PendingWrite,
+    new: &mut Write,
 ) -> Result<(), NamespaceError> {
-    let record = inodes::require(&txn.set, existing)?;
+    let (record, write) = (inodes::require(&txn.set, existing)?, &new.pending);
     let Some(file) = &record.file else {
         return Err(FsError::IsADirectory { path: path.to_owned() }.into());
     };
@@ -199,8 +216,14 @@ fn replace_file(
     }
     check_expected(path, file, &write.expected_digest)?;
     object::check_file(object::conditions_of(write), path, Some(file))?;
+    let first = if file.first_inode_id == 0 { existing.0 } else { file.first_inode_id };
+    let (cuts, was_version) = (file.cuts.saturating_add(1), record.version.is_some());
     txn.count_unlinked(&record)?;
-    txn.discard(existing, record)
+    txn.discard(existing, record)?;
+    if !write.expected_digest.is_empty() && (was_version || txn.versions.has_kept) {
+        (new.file.first_inode_id, new.file.cuts) = (first, cuts);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

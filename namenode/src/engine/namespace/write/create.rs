@@ -119,7 +119,7 @@ fn add_content(
     }
     let mut outcome = CreateOutcome { inode_id: inode.0, ..CreateOutcome::default() };
     if command.complete_empty {
-        outcome.completed = Some(Box::new(complete_new(txn, inode, None)?));
+        outcome.completed = Some(Box::new(complete_new(txn, inode, None, None)?));
     } else if command.allocate_first {
         if command.first_targets.is_empty() {
             return Err(no_datanodes(path).into());

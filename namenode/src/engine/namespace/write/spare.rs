@@ -17,7 +17,7 @@ use super::complete::complete_new;
 use super::lease::{require_lease, require_write};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{inodes, leases, nodes, owners, pending, totals};
+use crate::engine::records::{format, inodes, leases, nodes, owners, pending, totals};
 use crate::engine::tables::StoreError;
 
 /// The name of a holder in reports of open files. It is not reserved.
@@ -101,7 +101,11 @@ pub(super) fn complete_from(
     }
     let write = require_write(txn, file.0)?;
     move_to(txn, holder.id, index, &block, &write)?;
-    let completed = complete_new(txn, file, Some(commit))?;
+    let end = command.object.as_ref().and_then(|object| object.end.clone());
+    if end.is_some() {
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+    }
+    let completed = complete_new(txn, file, Some(commit), end)?;
     let next = allocate(txn, command, holder.id)?;
     Ok(CreateOutcome { completed: Some(Box::new(completed)), ..next })
 }
