@@ -45,6 +45,7 @@ import large  # noqa: E402
 import large_rows  # noqa: E402
 import machine  # noqa: E402
 import mount  # noqa: E402
+import production  # noqa: E402
 import python  # noqa: E402
 import report  # noqa: E402
 import s3  # noqa: E402
@@ -282,6 +283,7 @@ def measure_mode(bench: Bench, started: list) -> None:
         "small-files": lambda: small.SmallFiles(bench, started).measure(),
         "failover": lambda: failover.measure(bench),
         "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
+        "production": lambda: production.Production(bench, started).measure(),
         "s3": lambda: s3.S3(bench, started).measure(),
         "mount": lambda: mount.Mounts(bench, started).measure(),
         "python": lambda: python.Python(bench, started).measure(),
@@ -355,7 +357,7 @@ def names(text: str) -> list[str]:
 def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
     """Each system of the large-file or Hadoop mode, with the option that it still needs, if any."""
     needs = dict.fromkeys(hadoop.SYSTEMS if options.hadoop else S3_SYSTEMS if options.s3 else large.SYSTEMS)
-    if options.erasure:
+    if options.erasure or options.production:
         needs = dict.fromkeys(("doldam", "hdfs", "baseline"))
     peers = {"hdfs": "hdfs", "hdfs-client": "hdfs", "hdfs-sync": "hdfs", "seaweedfs": "seaweedfs"}
     if options.mount:
@@ -389,6 +391,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
             if getattr(options, name):
                 mode = "--high-availability" if name == "namespace" else "--large-files"
                 parser.error(f"--{name.replace('_', '-')} needs {mode}")
+    if options.production and not options.kdc and not options.from_json:
+        parser.error("--production needs --kdc")
     if options.peers and not os.path.isdir(options.peers):
         parser.error(f"--peers: {options.peers} is not a directory")
     for name in ("doldam", "limits", "baseline", "http_load"):
@@ -399,7 +403,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if options.hadoop:
         parts = hadoop.PARTS
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
-    modules = {"small-files": small} | {it.__name__: it for it in (security, s3, mount, python, erasure, failover)}
+    modules = {"small-files": small} | {it.__name__: it for it in (production, security, s3, mount, python, erasure, failover)}
     if module := modules.get(mode_name(options)):
         parts = module.PARTS
     options.only = options.only or parts
@@ -428,6 +432,7 @@ def arguments():
         prog="compare", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--production", action="store_true", help="compare secured groups with Kerberos, as HDFS runs")
     modes.add_argument("--large-files", action="store_true", help="run the large-file mode")
     modes.add_argument("--small-files", action="store_true", help="compare small files with SeaweedFS")
     modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode")
@@ -439,6 +444,7 @@ def arguments():
     modes.add_argument("--erasure", action="store_true", help="compare erasure coding with that of HDFS")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of the peers in this directory")
+    parser.add_argument("--kdc", metavar="FILE", help="start and stop the KDC of --production with this script")
     parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
     parser.add_argument(
         "--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="use a file of this size (default: 1GiB)"
@@ -457,6 +463,7 @@ def arguments():
         metavar="PARTS",
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
+        f"production: {', '.join(production.PARTS)}; "
         f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}; "
         f"mount: {', '.join(mount.PARTS)}; Python: {', '.join(python.PARTS)}; "
         f"small files: {', '.join(small.PARTS)}; S3: {', '.join(s3.PARTS)}; erasure: {', '.join(erasure.PARTS)}",

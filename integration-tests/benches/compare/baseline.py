@@ -11,10 +11,11 @@ from availability_tables import LONE
 from failover_tables import CALLS, FAILURES, PAUSE
 from figures import Figures, shown
 from large_rows import BASELINE, DOLDAM
+from production import DOLDAM as PRODUCTION
 from security_tables import OPEN
 from tables import Table, write
 
-COUNTERPARTS = {"high-availability": LONE, "security": OPEN}
+COUNTERPARTS = {"production": PRODUCTION, "high-availability": LONE, "security": OPEN}
 """By mode: the system that the one named `BASELINE` repeats, unless that is `DOLDAM`."""
 PREFIX = f"{BASELINE}-"
 """Precedes the name of any further system that the baseline repeats."""

@@ -8,6 +8,7 @@ from figures import Figures
 from tables import Table, write
 
 ROWS = {
+    "production": r"one (stream|thread|connection)|entries|4 KiB files",
     "large-files": r"^Upload|^Cold download(,| to)|^Cached download,|(during|without) an upload|whole run",
     "small-files": r".",
     "compare": r"^Cached random.*\(/s\)|32 clients",

@@ -15,7 +15,7 @@ import hadoop_tables as rows
 import machine
 import memory
 from doldam import Doldam
-from hadoop_clients import CheckedHdfs, Client, Cluster, install, url
+from hadoop_clients import CheckedHdfs, Client, Cluster, Timed, install, url
 from hadoop_tables import Row
 from rounds import TOLERANCE, Rounds, timed
 from system import MB
@@ -36,6 +36,8 @@ SPARK_ROWS = 2_000_000
 
 class Hadoop(Rounds):
     """One run. Each part starts with a warm-up, and the systems take turns within each of its rounds."""
+
+    java: Timed
 
     def __init__(self, bench: Any, started: list[Any]) -> None:
         super().__init__(bench, started)
@@ -103,7 +105,7 @@ class Hadoop(Rounds):
         yield from self.rounds(part, self.clusters, warm_ups=0)
 
     def record(
-        self, row: Row, cluster: Cluster, client: Client, amount: float | None, work: Callable[[], float]
+        self, row: Row, cluster: Cluster, client: Timed, amount: float | None, work: Callable[[], float]
     ) -> None:
         """Records `amount` per second of `work`, or else its time, and the CPU time of the client and the servers."""
         groups = {rows.CLIENT_CPU: client.pids(), rows.SERVER_CPU: cluster.pids()}

@@ -10,7 +10,7 @@ import signal
 import socket
 import subprocess
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Protocol
 
 import machine
 from doldam import Doldam
@@ -19,7 +19,7 @@ from network import LOOPBACK, Host
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 JARS = ("hadoop-client-api", "hadoop-client-runtime", "slf4j-api", "jcl-over-slf4j", "log4j")
-HDFS_PORTS = 50
+HDFS_PORTS = 100
 INTERNALS = "java.lang java.lang.reflect java.nio java.util sun.nio.ch jdk.internal.misc jdk.internal.ref"
 
 
@@ -50,7 +50,7 @@ def _are_free(ports: range) -> bool:
 def url(cluster: Cluster, path: str) -> str:
     """The URL of a path in the directory of the benchmark's user."""
     address = cluster.address if isinstance(cluster, CheckedHdfs) else cluster.env["DOLDAM_NAMENODE"]
-    return f"hdfs://{address}/bench/{path}"
+    return f"hdfs://{getattr(cluster, 'nameservice', address)}/bench/{path}"
 
 
 def install(part: str = "spark3") -> str:
@@ -62,6 +62,13 @@ def install(part: str = "spark3") -> str:
 def _java_home(part: str) -> str:
     """The JDK that `install` fetches for the old client in the directory `part`."""
     return os.path.join(os.path.dirname(part), "java17/lib/jvm")
+
+
+class Timed(Protocol):
+    """Programs that time the requests that they get."""
+
+    def request(self, *words: object) -> float: ...
+    def pids(self) -> list[int]: ...
 
 
 class Client:

@@ -8,6 +8,7 @@ import erasure
 import failover_tables as failover
 import hadoop_tables as hadoop
 import mount
+import production
 import python
 import s3
 import security_tables as security
@@ -30,6 +31,7 @@ class Mode(NamedTuple):
 
 
 MODES = {
+    "production": Mode(production.has_figures, production.published, production.details),
     "large-files": Mode(tables.has_large_files, tables.large_files, tables.large_file_details),
     "small-files": Mode(small.has_figures, small.published, small.details),
     "high-availability": Mode(availability.has_figures, availability.published, availability.details),
