@@ -28,6 +28,7 @@ mod term;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod wakeup;
 mod writer;
 
 use std::sync::Arc;
@@ -51,13 +52,13 @@ use tokio::sync::{Notify, oneshot};
 use self::durable_index::DurableIndex;
 pub use self::open::DriverOptions;
 pub(crate) use self::open::apply_record;
-pub(crate) use self::queue::Wakeup;
 use self::queue::{Proposal, ProposalQueue, Refused};
 use self::quorum::Quorum;
 pub(crate) use self::quorum::{Fence, Ticket};
 pub(crate) use self::scrub::start as start_scrub;
 pub use self::scrub::{ScrubMetrics, ScrubOptions};
 pub(crate) use self::term::{Term, TermParts};
+pub(crate) use self::wakeup::Wakeup;
 use crate::directory::StartError;
 use crate::engine::cluster::capacity::Reservations;
 use crate::engine::features::{self, FEATURE_LEVEL, Level, Rules};

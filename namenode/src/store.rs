@@ -60,7 +60,7 @@ use self::lookup_cache::LookupCache;
 use self::overlay::{Entry, Overlay};
 pub use self::pinned::PinnedState;
 pub use self::scrub::{ScrubStep, Scrubber};
-use crate::engine::records::format;
+use crate::engine::records::{format, security};
 use crate::engine::tables::{Change, Changes, Spans, StoreError, Table, Tables, Visit};
 
 /// The default size of the database's page cache.
@@ -91,6 +91,7 @@ pub struct Store {
     active: Overlay,
     recent: LookupCache,
     spans: Mutex<Spans>,
+    security_version: Arc<()>,
 }
 
 impl Store {
@@ -152,6 +153,7 @@ impl Store {
             active,
             recent: LookupCache::default(),
             spans: Mutex::default(),
+            security_version: Arc::default(),
         })
     }
 
@@ -171,9 +173,12 @@ impl Store {
     /// # Panics
     /// If `index` was already applied, because no command may be applied twice.
     pub fn commit(&mut self, changes: Changes, index: JournalIndex) {
-        changes
-            .iter()
-            .for_each(|(table, key, change)| self.recent.update(table, key, change.value(), index));
+        for (table, key, change) in changes.iter() {
+            self.recent.update(table, key, change.value(), index);
+            if security::is_record(table, key) {
+                self.security_version = Arc::default();
+            }
+        }
         self.active.commit(changes, index);
     }
 
@@ -207,7 +212,7 @@ impl Store {
             unwritten: self.applied_index() > self.checkpointed_index(),
             flush_running: self.frozen.is_some(),
             raises_format: self.snapshot.version < u64::from(format::BASELINE)
-                || from_format.is_some_and(|(key, _)| key.as_slice() == format::KEY),
+                || from_format.is_some_and(|(key, _)| **key == *format::KEY),
         }
     }
 
@@ -255,6 +260,7 @@ impl Store {
             self.frozen = None;
         }
         self.recent = LookupCache::default();
+        self.security_version = Arc::default();
         let kept = self.frozen.as_ref().map_or(self.snapshot.checkpointed, |it| it.applied());
         (cancelled, std::mem::replace(&mut self.active, Overlay::after(kept)))
     }
@@ -284,6 +290,10 @@ fn has_file(disk: &Arc<dyn Disk>, dir: &Path, name: &str) -> Result<bool, StoreE
 impl Tables for Store {
     fn with_spans(&self, work: &mut dyn FnMut(&mut Spans)) {
         work(&mut self.spans.lock());
+    }
+
+    fn security_version(&self) -> Option<&Arc<()>> {
+        Some(&self.security_version)
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -346,7 +356,7 @@ impl Tables for Reader<'_> {
         let Store { active, frozen, snapshot, .. } = self.store;
         let older = frozen.as_deref().map(|frozen| frozen.range(table, from));
         let changes = overlay::Newest::new(active.range(table, from), older);
-        let changes = changes.map(|(key, entry)| (key.as_slice(), entry));
+        let changes = changes.map(|(key, entry)| (&key[..], entry));
         let changes = changes.take_while(|(key, _)| key.starts_with(prefix));
         // `seen` makes the read depend on each change that it passes, including deletions and the first change after
         // `visit` breaks. Overestimating the dependency is harmless.

@@ -189,7 +189,7 @@ fn entries() -> Vec<wire::FileStatus> {
         wire::FileStatus { group: "a,b".to_owned(), ..file("group", 0o640) },
         file("line\nbreak", 0o644),
         wire::FileStatus { kind: 3, ..file("link", 0o777) },
-        wire::FileStatus { locations: Some(open), ..file("open", 0o644) },
+        wire::FileStatus { locations: Some(open.into()), ..file("open", 0o644) },
     ]
 }
 

@@ -66,11 +66,7 @@ fn decode_entries(mut bytes: &[u8]) -> MemoryTables {
         let table = Table::ALL[usize::from(head[0]) % Table::COUNT];
         let (key, rest) = rest.split_at(length(1).min(rest.len()));
         let (value, rest) = rest.split_at(length(3).min(rest.len()));
-        changes.insert(
-            table,
-            Bytes::copy_from_slice(key),
-            Change::Put(Bytes::copy_from_slice(value)),
-        );
+        changes.insert(table, key, Change::Put(Bytes::copy_from_slice(value)));
         bytes = rest;
     }
     let mut tables = MemoryTables::new();
@@ -201,7 +197,7 @@ fn store_files() -> &'static [Vec<u8>; 2] {
         let state = state(false);
         for table in Table::ALL {
             for (key, value) in state.entries(table) {
-                changes.insert(table, key.clone(), Change::Put(value.clone()));
+                changes.insert(table, key, Change::Put(value.clone()));
             }
         }
         store.commit(changes, JournalIndex(9));

@@ -35,7 +35,7 @@ fn change(store: &mut Store, keys: std::ops::Range<u32>, bytes: usize) {
     for (table, key) in keys.flat_map(|key| [(Table::Inodes, key), (Table::SnapshotRefs, key)]) {
         let change =
             if bytes == 0 { Change::Delete } else { Change::Put(vec![key as u8; bytes].into()) };
-        changes.insert(table, Bytes::copy_from_slice(&key.to_be_bytes()), change);
+        changes.insert(table, &key.to_be_bytes(), change);
     }
     store.commit(changes, store.applied_index().next());
 }
@@ -166,7 +166,7 @@ fn a_new_kind_of_record_raises_the_formats_of_the_store_and_its_backups() {
     let mut store = open(dir.path());
     for (key, version) in [("term", 4_u8), ("format", 5)] {
         let mut changes = Changes::new();
-        changes.insert(Table::Meta, Bytes::from(key), Change::Put(vec![0, 0, 0, 5].into()));
+        changes.insert(Table::Meta, key.as_ref(), Change::Put(vec![0, 0, 0, 5].into()));
         store.commit(changes, store.applied_index().next());
         assert_eq!(store.load().raises_format, version == 5);
         assert_eq!(export(&store, INFO)[0][4], version);

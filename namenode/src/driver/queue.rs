@@ -12,6 +12,7 @@ use doldam_runtime::tasks::Signal;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::Wakeup;
 use super::turns::SharedChecks;
 
 /// The channel that returns a command's outcome to its proposer.
@@ -32,28 +33,6 @@ pub(super) struct Proposal {
 pub(super) enum Refused {
     Full,
     Closed,
-}
-
-/// Wakes a thread that has several sources of work.
-#[derive(Debug, Default)]
-pub(crate) struct Wakeup {
-    is_set: Mutex<bool>,
-    signal: Signal,
-}
-
-impl Wakeup {
-    /// Wakes the thread. Call it only after the new work is visible to that thread.
-    pub(crate) fn wake(&self) {
-        if !std::mem::replace(&mut *self.is_set.lock(), true) {
-            self.signal.notify_one();
-        }
-    }
-
-    /// Returns when there was a wakeup since the last call, or after `timeout`.
-    pub(crate) async fn wait(&self, timeout: Duration) {
-        let take = |is_set: &mut bool| std::mem::take(is_set).then_some(());
-        self.signal.wait_for(&self.is_set, timeout, take).await;
-    }
 }
 
 /// A bounded FIFO queue of proposals with one consumer.
@@ -128,9 +107,9 @@ impl ProposalQueue {
         let is_awaited = inner.waiting.len() == inner.wanted.max(1);
         drop(inner);
         match &self.wakeup {
-            _ if !is_awaited => {}
-            Some(wakeup) => wakeup.wake(),
-            None => self.arrived.notify_one(),
+            Some(wakeup) => wakeup.note_call(is_awaited),
+            None if is_awaited => self.arrived.notify_one(),
+            None => {}
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! can then have committed anything before the call arrived. Clocks play no part.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use doldam_proto::FsError;
 use doldam_proto::id::JournalIndex;
@@ -22,6 +22,8 @@ pub(super) struct Quorum {
     pub(super) started: AtomicU64,
     /// The latest heartbeat round that a call needs in order to confirm this member's leadership.
     pub(super) wanted: AtomicU64,
+    /// About how many calls wait for the next round to start.
+    pub(super) callers: AtomicUsize,
     /// The last heartbeat round that a quorum acknowledged. Here the `DurableIndex` counts rounds, not commands.
     pub(super) rounds: DurableIndex,
     /// The highest feature level that the group is known to have reached.
@@ -64,8 +66,10 @@ impl Driver {
     pub(crate) async fn confirm(&self, ticket: Ticket) -> Result<(), FsError> {
         let quorum = self.shared.quorum.as_ref().filter(|_| !self.is_confirmed(ticket));
         let Some(quorum) = quorum else { return Ok(()) };
-        if quorum.wanted.fetch_max(ticket.round.0, Ordering::SeqCst) < ticket.round.0 {
-            quorum.wakeup.wake();
+        if quorum.started.load(Ordering::SeqCst) < ticket.round.0 {
+            quorum.callers.fetch_add(1, Ordering::SeqCst);
+            let wanted = quorum.wanted.fetch_max(ticket.round.0, Ordering::SeqCst);
+            quorum.wakeup.note_call(wanted < ticket.round.0);
         }
         if quorum.rounds.wait(ticket.round).await { Ok(()) } else { Err(not_leader()) }
     }

@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::id::{ClusterId, Epoch, JournalIndex};
 use doldam_runtime::Seams;
+use doldam_runtime::clock::Uptime;
+use doldam_runtime::pacing::Pacer;
 use doldam_runtime::tasks::BackgroundTasks;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -15,7 +17,7 @@ use tokio::sync::Notify;
 use super::durable_index::DurableIndex;
 use super::queue::ProposalQueue;
 use super::quorum::Quorum;
-use super::writer::{BATCH_COMMANDS_MAX, decide};
+use super::writer::{BATCH_COMMANDS_MAX, LINGER_MAX, decide};
 use super::{Driver, Shared, Wakeup, not_leader};
 use crate::engine::namespace::Watermarks;
 use crate::engine::tables::{Changes, StoreError};
@@ -53,6 +55,9 @@ pub(crate) struct Term {
     refusals: Watermarks,
     /// The log index of the last entry of each uncommitted batch.
     in_flight: VecDeque<JournalIndex>,
+    /// Counts changes and reads alike, because they share the messages to the followers.
+    pacer: Pacer,
+    lingers_until: Option<Uptime>,
 }
 
 impl Term {
@@ -64,6 +69,7 @@ impl Term {
             started: AtomicU64::new(0),
             feature_level: AtomicU32::new(0),
             wanted: AtomicU64::new(0),
+            callers: AtomicUsize::new(0),
             rounds: DurableIndex::new(JournalIndex(0)),
             wakeup: Arc::clone(&parts.wakeup),
             store_damaged: parts.store_damaged,
@@ -92,7 +98,13 @@ impl Term {
             metrics: parts.metrics,
         };
         let driver = Driver { shared: Arc::new(shared) };
-        Self { driver, refusals: Watermarks::default(), in_flight: VecDeque::new() }
+        Self {
+            driver,
+            refusals: Watermarks::default(),
+            in_flight: VecDeque::new(),
+            pacer: Pacer::default(),
+            lingers_until: None,
+        }
     }
 
     pub(crate) const fn driver(&self) -> &Driver {
@@ -102,6 +114,30 @@ impl Term {
     fn quorum(&self) -> &Quorum {
         let Some(quorum) = &self.driver.shared.quorum else { unreachable!("a term has a quorum") };
         quorum
+    }
+
+    /// Returns when the waiting calls go ahead without further ones, if they wait for any.
+    pub(crate) const fn lingers_until(&self) -> Option<Uptime> {
+        self.lingers_until
+    }
+
+    /// Returns whether the waiting calls should go ahead with a batch, a round or both. The caller must then start all
+    /// that it can, which includes a batch only if `is_open`.
+    pub(crate) fn has_gathered(&mut self, now: Uptime, is_open: bool) -> bool {
+        self.lingers_until.take_if(|until| now >= *until);
+        let target = if self.lingers_until.is_some() { self.pacer.target() } else { 0 };
+        let quorum = self.quorum();
+        let callers = || quorum.callers.load(Ordering::SeqCst);
+        if quorum.wakeup.linger(|| target.saturating_sub(self.driver.waiting() + callers())) {
+            return false;
+        }
+        let changes = if is_open && self.has_batch() { self.driver.waiting() } else { 0 };
+        let calls = changes + if self.is_round_due() { callers().max(1) } else { 0 };
+        if calls > 0 {
+            self.pacer.note_batch(calls, !self.in_flight.is_empty());
+            self.lingers_until = (self.pacer.target() > 1).then_some(now + LINGER_MAX);
+        }
+        calls > 0
     }
 
     /// Whether enough proposals are queued to start another batch.
@@ -145,11 +181,16 @@ impl Term {
     /// Returns the number of the next heartbeat round, if a call needs one to confirm leadership and none is in
     /// progress.
     pub(crate) fn next_round(&self) -> Option<u64> {
+        self.is_round_due().then(|| {
+            self.quorum().callers.store(0, Ordering::SeqCst);
+            self.quorum().started.fetch_add(1, Ordering::SeqCst) + 1
+        })
+    }
+
+    fn is_round_due(&self) -> bool {
         let quorum = self.quorum();
         let started = quorum.started.load(Ordering::SeqCst);
-        let is_due =
-            quorum.wanted.load(Ordering::SeqCst) > started && quorum.rounds.durable().0 == started;
-        is_due.then(|| quorum.started.fetch_add(1, Ordering::SeqCst) + 1)
+        quorum.wanted.load(Ordering::SeqCst) > started && quorum.rounds.durable().0 == started
     }
 
     pub(crate) fn confirmed(&self, round: u64) {

@@ -26,8 +26,8 @@ pub(super) const BATCH_COMMANDS_MAX: usize = 256;
 /// The longest time that the thread sleeps when it is idle.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a proposal waits for others that can share its sync.
-const LINGER_MAX: Duration = Duration::from_millis(2);
+/// How long a call waits for others that can share its sync, or its messages to the followers.
+pub(super) const LINGER_MAX: Duration = Duration::from_millis(2);
 
 /// Why the driver thread failed.
 #[derive(Debug, thiserror::Error)]

@@ -88,8 +88,16 @@ pub(crate) fn damaged(table: Table, what: impl Into<String>) -> StoreError {
 }
 
 /// Decodes a protobuf value of `table`, and reports a failure as damage.
-pub(crate) fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, StoreError> {
-    M::decode(value).map_err(|error| damaged(table, format!("a value cannot be decoded: {error}")))
+pub(crate) fn decode<M: Message + Default>(
+    table: Table,
+    value: impl AsRef<[u8]>,
+) -> Result<M, StoreError> {
+    // A slice is decoded faster than `Bytes`.
+    M::decode(value.as_ref()).map_err(|error| undecodable(table, &error))
+}
+
+fn undecodable(table: Table, error: &prost::DecodeError) -> StoreError {
+    damaged(table, format!("a value cannot be decoded: {error}"))
 }
 
 fn encode(record: &impl Message) -> Bytes {

@@ -5,14 +5,17 @@
 //! is documented in that table's source file.
 
 mod changes;
+mod key;
 mod memory;
 mod spans;
 
 use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 pub use self::changes::{Change, Changes, WriteSet};
+pub use self::key::Key;
 pub use self::memory::MemoryTables;
 pub use self::spans::Spans;
 pub(crate) use self::spans::SpansKey;
@@ -204,6 +207,12 @@ pub trait Tables {
 
     /// Runs `work` on the remembered subtree hashes, if these tables keep any.
     fn with_spans(&self, _work: &mut dyn FnMut(&mut Spans)) {}
+
+    /// Returns an object that is replaced by every change of a [security record](super::records::security), if these
+    /// tables track that.
+    fn security_version(&self) -> Option<&Arc<()>> {
+        None
+    }
 
     /// Returns the current state, if these tables show a snapshot or a past moment.
     fn current(&self) -> Option<&dyn Tables> {

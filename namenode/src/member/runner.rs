@@ -146,8 +146,9 @@ impl Runner {
             }
             inline::pause().await;
             if !has_more {
-                let left = self.tick_at.saturating_sub(self.parts.seams.clock.now());
-                self.parts.wakeup.wait(left).await;
+                let gathered_at = self.term.as_ref().and_then(|(term, _)| term.lingers_until());
+                let until = gathered_at.map_or(self.tick_at, |at| at.min(self.tick_at));
+                self.parts.wakeup.wait(until.saturating_sub(self.parts.seams.clock.now())).await;
             }
         }
         Ok(Ending::Stopped)

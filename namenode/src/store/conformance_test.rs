@@ -5,7 +5,6 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
 use doldam_test_support::disk::SimDisk;
@@ -228,7 +227,7 @@ fn behaves_like_ordered_maps<S: Subject>(steps: Vec<Step>) {
                 for (table, key, value) in entries {
                     let change =
                         value.clone().map_or(Change::Delete, |value| Change::Put(value.into()));
-                    changes.insert(table, Bytes::from(key.clone()), change);
+                    changes.insert(table, &key, change);
                     match value {
                         Some(value) => model.insert((table, key), value),
                         None => model.remove(&(table, key)),

@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use doldam_runtime::disk::OpenMode;
 use doldam_runtime::random::SeededRandom;
 use doldam_test_support::disk::SimDisk;
@@ -86,7 +85,7 @@ fn a_crash_while_creating_leaves_an_empty_store() {
 fn a_crash_while_the_file_shrinks_does_not_look_like_truncation() {
     let ballast = |change| {
         let mut changes = Changes::new();
-        changes.insert(Table::Garbage, Bytes::from_static(b"ballast"), change);
+        changes.insert(Table::Garbage, b"ballast", change);
         changes
     };
     let disk = filled();

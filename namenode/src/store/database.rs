@@ -265,8 +265,8 @@ impl Database {
                 let mut open = transaction.open_table(definition(table))?;
                 for (key, entry) in changes {
                     match &entry.change {
-                        Change::Put(value) => open.insert(key.as_slice(), value.as_ref()),
-                        Change::Delete => open.remove(key.as_slice()),
+                        Change::Put(value) => open.insert(&key[..], value.as_ref()),
+                        Change::Delete => open.remove(&key[..]),
                     }?;
                 }
             }

@@ -6,33 +6,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
-use smallvec::SmallVec;
 
-use crate::engine::tables::{Change, Changes, Table};
+use crate::engine::tables::{Change, Changes, Key, Table};
 
 /// The memory that an entry uses besides its key and value: its share of a partly full map node, and the allocator's
 /// overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 192;
-
-/// A key that is ordered like its bytes. A search compares it within the map's node, and mostly as one integer.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Key {
-    /// The first eight bytes, padded with zeros. In most tables they are an inode id.
-    head: u64,
-    bytes: SmallVec<[u8; 24]>,
-}
-
-impl Key {
-    fn new(bytes: &[u8]) -> Self {
-        let mut head = [0; size_of::<u64>()];
-        head.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);
-        Self { head: u64::from_be_bytes(head), bytes: SmallVec::from_slice(bytes) }
-    }
-
-    pub(super) fn as_slice(&self) -> &[u8] {
-        &self.bytes
-    }
-}
 
 /// The last change of a key, and the command that made it.
 #[derive(Debug, Clone)]
@@ -64,15 +43,15 @@ impl Overlay {
         );
         self.applied = index;
         for (table, key, change) in changes.into_entries() {
-            self.insert(table, &key, change);
+            self.insert(table, key, change);
         }
     }
 
-    fn insert(&mut self, table: Table, key: &[u8], change: Change) {
+    fn insert(&mut self, table: Table, key: Key, change: Change) {
         let key_bytes = key.len() + ENTRY_OVERHEAD_BYTES;
         self.bytes += value_bytes(&change);
         let entry = Entry { change, index: self.applied };
-        match self.tables[table.index()].insert(Key::new(key), entry) {
+        match self.tables[table.index()].insert(key, entry) {
             Some(replaced) => self.bytes -= value_bytes(&replaced.change),
             None => self.bytes += key_bytes,
         }
@@ -146,7 +125,7 @@ mod tests {
     fn changes(entries: &[(&'static str, Change)]) -> Changes {
         let mut changes = Changes::new();
         for (key, change) in entries {
-            changes.insert(Table::Inodes, Bytes::from_static(key.as_bytes()), change.clone());
+            changes.insert(Table::Inodes, key.as_bytes(), change.clone());
         }
         changes
     }
@@ -180,7 +159,7 @@ mod tests {
         let [newer, older] =
             [&newer, &older].map(|overlay| overlay.range(Table::Inodes, Bound::Unbounded));
         let merged: Vec<_> = Newest::new(newer, Some(older))
-            .map(|(key, entry)| (key.as_slice(), entry.change.clone(), entry.index.0))
+            .map(|(key, entry)| (&key[..], entry.change.clone(), entry.index.0))
             .collect();
         let expected =
             [("a", put("1"), 2), ("b", put("2"), 1), ("c", Change::Delete, 2), ("d", put("3"), 1)];

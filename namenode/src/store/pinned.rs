@@ -53,6 +53,7 @@ impl Store {
             active: self.active.clone(),
             recent: super::LookupCache::default(),
             spans: parking_lot::Mutex::default(),
+            security_version: Arc::default(),
         }))
     }
 
@@ -67,6 +68,7 @@ impl Store {
             active,
             recent: super::LookupCache::default(),
             spans: parking_lot::Mutex::default(),
+            security_version: Arc::default(),
         }))
     }
 }

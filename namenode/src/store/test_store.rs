@@ -4,7 +4,6 @@ use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
 use doldam_test_support::disk::SimDisk;
@@ -48,11 +47,11 @@ pub(super) fn command(index: u64) -> Changes {
     for table in [Table::Inodes, Table::Children] {
         for key in 0..40 {
             let value = format!("{table:?} {key} of command {index};").repeat(8);
-            changes.insert(table, Bytes::from(vec![key]), Change::Put(value.into()));
+            changes.insert(table, &[key], Change::Put(value.into()));
         }
     }
     let large = Change::Put(vec![index as u8; 6000].into());
-    changes.insert(Table::Xattrs, Bytes::from_static(b"large"), large);
+    changes.insert(Table::Xattrs, b"large", large);
     changes
 }
 

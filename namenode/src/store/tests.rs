@@ -25,7 +25,7 @@ fn open(disk: &Arc<SimDisk>) -> Result<Store, StoreError> {
 fn put(key: &str, value: &str) -> Changes {
     let mut changes = Changes::new();
     let value = Bytes::copy_from_slice(value.as_bytes());
-    changes.insert(Table::Inodes, Bytes::copy_from_slice(key.as_bytes()), Change::Put(value));
+    changes.insert(Table::Inodes, key.as_bytes(), Change::Put(value));
     changes
 }
 
@@ -51,6 +51,21 @@ fn a_checkpoint_survives_and_what_came_after_does_not() {
     assert_eq!(store.applied_index(), JournalIndex(4));
     assert_eq!(store.checkpointed_index(), JournalIndex(4));
     assert_eq!(store.previous_checkpoint_index(), JournalIndex(3));
+}
+
+#[test]
+fn the_security_version_ends_with_a_change_of_security_and_with_its_rollback() {
+    let mut store = open(&SimDisk::with_directory(DIR)).unwrap();
+    let mut is_ended_by = |change: &dyn Fn(&mut Store)| {
+        let before = Arc::clone(store.security_version().unwrap());
+        change(&mut store);
+        !Arc::ptr_eq(&before, store.security_version().unwrap())
+    };
+    let mut deletion = Changes::new();
+    deletion.insert(Table::Meta, b"security/user/ann", Change::Delete);
+    assert!(!is_ended_by(&|store| store.commit(put("security", "1"), JournalIndex(1))));
+    assert!(is_ended_by(&|store| store.commit(deletion.clone(), JournalIndex(2))));
+    assert!(is_ended_by(&|store| drop(store.roll_back(None))));
 }
 
 #[test]
@@ -183,7 +198,7 @@ fn change_of(key: u8, value: u8) -> Changes {
     let mut changes = Changes::new();
     let change =
         if value < 64 { Change::Delete } else { Change::Put(Bytes::from(vec![value; 300])) };
-    changes.insert(Table::Children, Bytes::from(vec![key]), change);
+    changes.insert(Table::Children, &[key], change);
     changes
 }
 

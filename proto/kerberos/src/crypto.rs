@@ -5,7 +5,9 @@ use std::fmt;
 use aes::cipher::{Array, BlockCipherEncrypt, InnerIvInit, KeyInit};
 use aes::{Aes128, Aes256};
 use cts::{CbcCs3, Decrypt, Encrypt};
-use ring::hmac;
+use hmac::{Hmac, Mac as _};
+use ring::hmac::{HMAC_SHA256, HMAC_SHA384};
+use sha1::Sha1;
 use subtle::ConstantTimeEq;
 
 use crate::error::{Error, ensure, refusal};
@@ -63,13 +65,15 @@ impl Cipher {
         }
     }
 
-    fn hmac(self, key: &[u8]) -> hmac::Key {
-        let algorithm = match self {
-            Self::Aes128Sha1 | Self::Aes256Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
-            Self::Aes128Sha256 => hmac::HMAC_SHA256,
-            Self::Aes256Sha384 => hmac::HMAC_SHA384,
-        };
-        hmac::Key::new(algorithm, key)
+    fn hmac(self, key: &[u8]) -> Mac {
+        let sha2 = |algorithm| Mac::Sha2(Box::new(ring::hmac::Key::new(algorithm, key)));
+        match self {
+            Self::Aes128Sha1 | Self::Aes256Sha1 => {
+                Mac::Sha1(Box::new(Hmac::new_from_slice(key).expect("HMAC takes any key")))
+            }
+            Self::Aes128Sha256 => sha2(HMAC_SHA256),
+            Self::Aes256Sha384 => sha2(HMAC_SHA384),
+        }
     }
 
     fn is_sha1(self) -> bool {
@@ -132,8 +136,8 @@ impl Key {
         UsageKeys {
             cipher,
             encryption: Aes::new(&derive(0xaa, cipher.key_bytes())),
-            integrity: Box::new(cipher.hmac(&derive(0x55, mac_key_bytes))),
-            checksum: Box::new(cipher.hmac(&derive(0x99, mac_key_bytes))),
+            integrity: cipher.hmac(&derive(0x55, mac_key_bytes)),
+            checksum: cipher.hmac(&derive(0x99, mac_key_bytes)),
         }
     }
 
@@ -145,8 +149,7 @@ impl Key {
             return [first, aes.encrypt_block(first)].as_flattened()[..length].to_vec();
         }
         let bits = (length as u32 * 8).to_be_bytes();
-        let tag = sign(&self.cipher.hmac(&self.bytes), &[&[0, 0, 0, 1], label, &[0], &bits]);
-        tag.as_ref()[..length].to_vec()
+        self.cipher.hmac(&self.bytes).sign(&[&[0, 0, 0, 1], label, &[0], &bits], length)
     }
 }
 
@@ -171,17 +174,35 @@ pub(crate) fn fold(label: &[u8]) -> [u8; BLOCK] {
     }
 }
 
-fn sign(key: &hmac::Key, parts: &[&[u8]]) -> hmac::Tag {
-    let mut context = hmac::Context::with_key(key);
-    for part in parts {
-        context.update(part);
+#[derive(Debug)]
+enum Mac {
+    /// `ring` computes SHA-1 without the processor's instructions for it.
+    Sha1(Box<Hmac<Sha1>>),
+    Sha2(Box<ring::hmac::Key>),
+}
+
+impl Mac {
+    /// Returns the first `length` bytes of the tag of the concatenated `parts`.
+    fn sign(&self, parts: &[&[u8]], length: usize) -> Vec<u8> {
+        match self {
+            Self::Sha1(key) => {
+                let context = parts.iter().fold(Hmac::clone(key), Hmac::chain_update);
+                context.finalize().as_bytes()[..length].to_vec()
+            }
+            Self::Sha2(key) => {
+                let mut context = ring::hmac::Context::with_key(key);
+                for part in parts {
+                    context.update(part);
+                }
+                context.sign().as_ref()[..length].to_vec()
+            }
+        }
     }
-    context.sign()
 }
 
 /// Derives up to 32 bytes from `seed`. The results for different labels are independent.
 pub(crate) fn expand<const N: usize>(seed: &[u8], label: impl AsRef<[u8]>) -> [u8; N] {
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), label.as_ref());
+    let tag = ring::hmac::sign(&ring::hmac::Key::new(HMAC_SHA256, seed), label.as_ref());
     *tag.as_ref().first_chunk().expect("at most 32 bytes are requested")
 }
 
@@ -230,8 +251,8 @@ impl Aes {
 pub(crate) struct UsageKeys {
     cipher: Cipher,
     encryption: Aes,
-    integrity: Box<hmac::Key>,
-    checksum: Box<hmac::Key>,
+    integrity: Mac,
+    checksum: Mac,
 }
 
 impl UsageKeys {
@@ -248,10 +269,10 @@ impl UsageKeys {
             data.extend_from_slice(part);
         }
         // The SHA-1 types authenticate the plaintext, and the others the IV and the ciphertext.
-        let tag = self.cipher.is_sha1().then(|| sign(&self.integrity, &[&data]));
+        let sign = |parts: &[&[u8]]| self.integrity.sign(parts, self.mac_bytes());
+        let tag = self.cipher.is_sha1().then(|| sign(&[&data]));
         self.encryption.encrypt(&mut data);
-        let tag = tag.unwrap_or_else(|| sign(&self.integrity, &[&[0; BLOCK], &data]));
-        data.extend_from_slice(&tag.as_ref()[..self.mac_bytes()]);
+        data.extend(tag.unwrap_or_else(|| sign(&[&[0; BLOCK], &data])));
         data
     }
 
@@ -275,17 +296,16 @@ impl UsageKeys {
     }
 
     pub(crate) fn checksum(&self, parts: &[&[u8]]) -> Vec<u8> {
-        sign(&self.checksum, parts).as_ref()[..self.mac_bytes()].to_vec()
+        self.checksum.sign(parts, self.mac_bytes())
     }
 
     pub(crate) fn verify_checksum(&self, parts: &[&[u8]], mac: &[u8]) -> Result<(), Error> {
         self.verify(&self.checksum, parts, mac)
     }
 
-    fn verify(&self, key: &hmac::Key, parts: &[&[u8]], mac: &[u8]) -> Result<(), Error> {
-        let expected = sign(key, parts);
+    fn verify(&self, key: &Mac, parts: &[&[u8]], mac: &[u8]) -> Result<(), Error> {
         ensure!(
-            expected.as_ref()[..self.mac_bytes()].ct_eq(mac).into(),
+            key.sign(parts, self.mac_bytes()).ct_eq(mac).into(),
             Integrity,
             "a Kerberos message failed its integrity check: it was altered, or made with another key"
         );

@@ -343,11 +343,13 @@ fn full_status(
     inode: InodeId,
 ) -> Result<FileStatus, StoreError> {
     let record = inodes::require(tables, inode)?;
-    let status = status_in(tables, path, inode, &record)?;
+    let mut status = status_in(tables, path, inode, &record)?;
     if !status.is_dir() {
         return Ok(viewer.of_file(tables, inode, &record)?.redact(status, &record));
     }
-    Ok(with_totals(viewer, status, &record, &totals_records::require(tables, inode)?))
+    let totals = totals_records::require(tables, inode)?;
+    add_totals(viewer, &mut status, viewer.may_browse(&record), &totals);
+    Ok(status)
 }
 
 /// Returns the full status of several inodes, and the totals of the directories among them. Reads them in batches.
@@ -357,36 +359,39 @@ fn full_statuses(
     names: Vec<(String, InodeId)>,
 ) -> Result<(Vec<FileStatus>, Vec<TotalsRecord>), StoreError> {
     let ids: Vec<InodeId> = names.iter().map(|(_, id)| *id).collect();
-    let records = inodes::require_all(tables, &ids)?;
-    let directories = ids.into_iter().zip(&records).filter(|(_, record)| record.file.is_none());
-    let directories: Vec<InodeId> = directories.map(|(id, _)| id).collect();
-    let all_totals = totals_records::require_all(tables, &directories)?;
-    let mut totals = all_totals.iter();
     let mut statuses = Vec::with_capacity(names.len());
-    for ((name, id), record) in names.into_iter().zip(&records) {
+    let (mut names, mut directories, mut may_browse) = (names.into_iter(), Vec::new(), Vec::new());
+    inodes::visit_all(tables, &ids, |record| {
+        let (name, id) = names.next().expect("each id has a name");
         let status = status_in(tables, name, id, record)?;
-        let totals = if record.file.is_none() { totals.next() } else { None };
-        statuses.push(match totals {
-            Some(totals) => with_totals(viewer, status, record, totals),
-            None => viewer.of_file(tables, id, record)?.redact(status, record),
-        });
+        if status.is_dir() {
+            directories.push(id);
+            may_browse.push(viewer.may_browse(record));
+            statuses.push(status);
+        } else {
+            statuses.push(viewer.of_file(tables, id, record)?.redact(status, record));
+        }
+        Ok(())
+    })?;
+    let totals = totals_records::require_all(tables, &directories)?;
+    let listed = statuses.iter_mut().filter(|status| status.is_dir());
+    for ((status, may_browse), totals) in listed.zip(may_browse).zip(&totals) {
+        add_totals(viewer, status, may_browse, totals);
     }
-    Ok((statuses, all_totals))
+    Ok((statuses, totals))
 }
 
-fn with_totals(
+fn add_totals(
     viewer: Viewer<'_>,
-    status: FileStatus,
-    record: &InodeRecord,
+    status: &mut FileStatus,
+    may_browse: bool,
     totals: &TotalsRecord,
-) -> FileStatus {
-    let below = Some(totals.below.unwrap_or_default()).filter(|below| viewer.sees(record, below));
-    FileStatus {
-        below: below.map(Into::into),
-        policy: totals.policy.unwrap_or_default().into(),
-        changed_below: below.map(|_| totals.changed),
-        ..status
-    }
+) {
+    let below = totals.below.unwrap_or_default();
+    let is_seen = may_browse && viewer.sees_all_of(&below);
+    status.below = is_seen.then(|| below.into());
+    status.policy = totals.policy.unwrap_or_default().into();
+    status.changed_below = is_seen.then_some(totals.changed);
 }
 
 /// Returns the status of an inode in a snapshot or at a past moment, where no file is reported as being written.

@@ -65,7 +65,7 @@ pub(crate) fn scan(
     let prefix = &from[..INODE_BYTES];
     super::scan(tables, Table::Blocks, prefix, Bound::Included(&from), &mut |index, value| {
         let index = u32::from_be_bytes(exactly(Table::Blocks, index)?);
-        visit(index, decode(Table::Blocks, bytes::Bytes::copy_from_slice(value))?)
+        visit(index, decode(Table::Blocks, value)?)
     })
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn scan_all(
     super::scan(tables, Table::Blocks, &[], Bound::Unbounded, &mut |key, value| {
         let (inode, index) = split(Table::Blocks, key)?;
         let index = u32::from_be_bytes(exactly(Table::Blocks, index)?);
-        let record = decode(Table::Blocks, bytes::Bytes::copy_from_slice(value))?;
+        let record = decode(Table::Blocks, value)?;
         visit(InodeId(u64::from_be_bytes(inode)), index, record)
     })
 }

@@ -35,6 +35,6 @@ pub(crate) fn scan_all(
 ) -> Result<(), StoreError> {
     super::scan(tables, Table::Garbage, &[], Bound::Unbounded, &mut |key, value| {
         let position = u64::from_be_bytes(exactly(Table::Garbage, key)?);
-        visit(position, decode(Table::Garbage, bytes::Bytes::copy_from_slice(value))?)
+        visit(position, decode(Table::Garbage, value)?)
     })
 }

@@ -53,7 +53,7 @@ pub(crate) fn find(
     let mut found = None;
     super::scan(tables, Table::History, prefix, Bound::Included(&from), &mut |id, value| {
         let id = u64::from_be_bytes(super::exactly(Table::History, id)?);
-        found = Some((id, decode(Table::History, Bytes::copy_from_slice(value))?));
+        found = Some((id, decode(Table::History, value)?));
         BREAK
     })?;
     Ok(found)
@@ -112,7 +112,7 @@ pub(crate) fn scan_of(
     super::scan(tables, Table::History, &prefix, from, &mut |rest, value| {
         let (root, snapshot) = split(Table::History, rest)?;
         let snapshot = u64::from_be_bytes(super::exactly(Table::History, snapshot)?);
-        let record = decode(Table::History, Bytes::copy_from_slice(value))?;
+        let record = decode(Table::History, value)?;
         visit(InodeId(u64::from_be_bytes(root)), snapshot, record)
     })
 }
@@ -135,7 +135,7 @@ pub(crate) fn scan_table(
     };
     let number = [table as u8];
     super::scan(tables, Table::History, &number, Bound::Included(&first), &mut |rest, value| {
-        visit(parse(table, rest)?, decode(Table::History, Bytes::copy_from_slice(value))?)
+        visit(parse(table, rest)?, decode(Table::History, value)?)
     })
 }
 

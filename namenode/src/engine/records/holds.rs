@@ -35,7 +35,7 @@ pub(crate) fn delete(set: &mut WriteSet<'_>, hold: &FileHold) {
 pub(crate) fn all(tables: &dyn Tables) -> Result<Vec<FileHold>, StoreError> {
     let mut found = Vec::new();
     super::scan(tables, Table::Meta, HOLD, Bound::Excluded(HOLD), &mut |_, value| {
-        found.push(decode::<FileHold>(Table::Meta, Bytes::copy_from_slice(value))?);
+        found.push(decode::<FileHold>(Table::Meta, value)?);
         CONTINUE
     })?;
     Ok(found)

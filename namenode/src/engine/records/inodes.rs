@@ -7,8 +7,9 @@ use std::ops::Bound;
 
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::InodeRecord;
+use prost::Message;
 
-use super::{Flow, damaged, decode, encode, exactly, multi_get};
+use super::{Flow, damaged, decode, encode, exactly, multi_get, undecodable};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
 /// Returns the record of the inode `id`, if it exists.
@@ -39,9 +40,28 @@ pub(crate) fn require_all(
     tables: &dyn Tables,
     ids: &[InodeId],
 ) -> Result<Vec<InodeRecord>, StoreError> {
-    let values = multi_get::get_all(tables, Table::Inodes, ids)?.into_iter().zip(ids);
-    let decoded = values.map(|(value, id)| decode_value(value.ok_or_else(|| missing(*id))?));
-    decoded.collect()
+    let mut records = Vec::with_capacity(ids.len());
+    visit_all(tables, ids, |record| {
+        records.push(std::mem::take(record));
+        Ok(())
+    })?;
+    Ok(records)
+}
+
+/// Like [`require_all`], but passes each record to `visit`, which may read `tables`. The next record reuses its memory.
+pub(crate) fn visit_all(
+    tables: &dyn Tables,
+    ids: &[InodeId],
+    mut visit: impl FnMut(&mut InodeRecord) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let mut record = InodeRecord::default();
+    for (value, id) in multi_get::get_all(tables, Table::Inodes, ids)?.iter().zip(ids) {
+        record.clear();
+        let value = value.ok_or_else(|| missing(*id))?;
+        record.merge(value).map_err(|error| undecodable(Table::Inodes, &error))?;
+        visit(&mut record)?;
+    }
+    Ok(())
 }
 
 fn missing(id: InodeId) -> StoreError {
@@ -85,6 +105,6 @@ pub(crate) fn scan_after(
     let from = after.0.to_be_bytes();
     super::scan(tables, Table::Inodes, &[], Bound::Excluded(&from), &mut |key, value| {
         let id = InodeId(u64::from_be_bytes(exactly(Table::Inodes, key)?));
-        visit(id, decode(Table::Inodes, bytes::Bytes::copy_from_slice(value))?)
+        visit(id, decode(Table::Inodes, value)?)
     })
 }

@@ -93,7 +93,7 @@ pub(crate) fn scan(
         if inode.is_some_and(|inode| inode != found) {
             return BREAK;
         }
-        let record = decode(Table::Locks, Bytes::copy_from_slice(value))?;
+        let record = decode(Table::Locks, value)?;
         visit(found, ClientId(exactly(Table::Locks, client)?), record)
     })
 }

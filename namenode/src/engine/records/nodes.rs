@@ -28,7 +28,7 @@ pub(crate) fn scan_all(
 ) -> Result<(), StoreError> {
     super::scan(tables, Table::Nodes, &[], Bound::Unbounded, &mut |key, value| {
         let node = NodeId(u32::from_be_bytes(exactly(Table::Nodes, key)?));
-        visit(node, decode(Table::Nodes, bytes::Bytes::copy_from_slice(value))?)
+        visit(node, decode(Table::Nodes, value)?)
     })
 }
 

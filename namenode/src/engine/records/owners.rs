@@ -2,7 +2,6 @@
 
 use std::ops::Bound;
 
-use bytes::Bytes;
 use doldam_proto::wire::UserUsage;
 
 use super::{BREAK, CONTINUE, decode, encode};
@@ -41,7 +40,7 @@ pub(crate) fn after(
 ) -> Result<Vec<UserUsage>, StoreError> {
     let mut found = Vec::new();
     super::scan(tables, Table::Meta, PREFIX, Bound::Excluded(&key(after)), &mut |_, value| {
-        found.push(decode(Table::Meta, Bytes::copy_from_slice(value))?);
+        found.push(decode(Table::Meta, value)?);
         if found.len() == max { BREAK } else { CONTINUE }
     })?;
     Ok(found)

@@ -124,7 +124,7 @@ fn scan_later(
 ) -> Result<(), StoreError> {
     let prefix = &after[..after.len() - size_of::<u64>()];
     scan(tables, table, prefix, Bound::Excluded(after), &mut |_, value| {
-        visit(decode(table, Bytes::copy_from_slice(value))?)
+        visit(decode(table, value)?)
     })
 }
 

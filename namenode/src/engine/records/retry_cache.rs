@@ -66,7 +66,7 @@ pub(crate) fn scan_after(
     super::scan(tables, Table::Requests, &[], Bound::Excluded(after), &mut |key, value| {
         let (client, sequence) = split(Table::Requests, key)?;
         let sequence = u64::from_be_bytes(exactly(Table::Requests, sequence)?);
-        let record = decode(Table::Requests, bytes::Bytes::copy_from_slice(value))?;
+        let record = decode(Table::Requests, value)?;
         visit(ClientId(client), sequence, record)
     })
 }

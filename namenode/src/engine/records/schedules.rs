@@ -4,7 +4,6 @@
 
 use std::ops::Bound;
 
-use bytes::Bytes;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::ScheduleRecord;
 
@@ -42,7 +41,7 @@ pub(crate) fn after(
 ) -> Result<Vec<(InodeId, ScheduleRecord)>, StoreError> {
     let mut found = Vec::new();
     scan(tables, Table::Meta, PREFIX, Bound::Excluded(&key(after)), &mut |id, value| {
-        found.push((inodes::id_of(id)?, decode(Table::Meta, Bytes::copy_from_slice(value))?));
+        found.push((inodes::id_of(id)?, decode(Table::Meta, value)?));
         if found.len() == PAGE { BREAK } else { CONTINUE }
     })?;
     Ok(found)

@@ -40,7 +40,7 @@ pub(super) fn read_after<M: Message + Default>(
 ) -> Result<Vec<M>, StoreError> {
     let (from, mut found) = ([prefix, after].concat(), Vec::new());
     super::scan(tables, Table::Meta, prefix, Bound::Excluded(&from), &mut |_, value| {
-        found.push(decode(Table::Meta, Bytes::copy_from_slice(value))?);
+        found.push(decode(Table::Meta, value)?);
         if found.len() == max { BREAK } else { CONTINUE }
     })?;
     Ok(found)
@@ -48,6 +48,11 @@ pub(super) fn read_after<M: Message + Default>(
 
 pub(crate) fn get(tables: &dyn Tables) -> Result<Option<SecurityRecord>, StoreError> {
     read(tables, SECURITY)
+}
+
+/// Returns whether `key` is that of a record of this module, of a token or of an authenticator.
+pub(crate) fn is_record(table: Table, key: &[u8]) -> bool {
+    table == Table::Meta && key.starts_with(SECURITY)
 }
 
 /// Decodes a record of `table` if it is the `SecurityRecord`.

@@ -42,6 +42,6 @@ pub(crate) fn scan_from(
     let first = first.0.to_be_bytes();
     super::scan(tables, Table::SnapshotRefs, &[], Bound::Included(&first), &mut |key, value| {
         let id = InodeId(u64::from_be_bytes(exactly(Table::SnapshotRefs, key)?));
-        visit(id, decode(Table::SnapshotRefs, bytes::Bytes::copy_from_slice(value))?)
+        visit(id, decode(Table::SnapshotRefs, value)?)
     })
 }

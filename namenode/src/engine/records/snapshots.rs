@@ -45,7 +45,7 @@ pub(crate) fn scan(
     super::scan(tables, Table::Snapshots, &prefix, from, &mut |name, value| {
         let name = std::str::from_utf8(name);
         let name = name.map_err(|_| damaged(Table::Snapshots, "a name is not valid UTF-8"))?;
-        visit(name, decode(Table::Snapshots, bytes::Bytes::copy_from_slice(value))?)
+        visit(name, decode(Table::Snapshots, value)?)
     })
 }
 

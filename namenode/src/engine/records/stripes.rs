@@ -82,9 +82,7 @@ pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(InodeId, StripeRecord) -> Flow,
 ) -> Result<(), StoreError> {
-    scan(tables, STRIPE, InodeId(0), &mut |id, value| {
-        visit(id, decode(Table::Stripes, Bytes::copy_from_slice(value))?)
-    })
+    scan(tables, STRIPE, InodeId(0), &mut |id, value| visit(id, decode(Table::Stripes, value)?))
 }
 
 /// Returns the first `max` changing stripes with ids above `after`.
@@ -132,7 +130,7 @@ pub(crate) fn policies(
 ) -> Result<Vec<(InodeId, ErasurePolicy)>, StoreError> {
     let mut found = Vec::new();
     scan(tables, POLICY, after, &mut |id, value| {
-        found.push((id, decode(Table::Stripes, Bytes::copy_from_slice(value))?));
+        found.push((id, decode(Table::Stripes, value)?));
         if found.len() == max { BREAK } else { CONTINUE }
     })?;
     Ok(found)

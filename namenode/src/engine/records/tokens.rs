@@ -51,7 +51,7 @@ pub(crate) fn of_proxy(
     let mut found = Vec::new();
     if proxy_count(tables, real_user)? > 0 {
         super::scan(tables, Table::Meta, TOKEN, Bound::Excluded(TOKEN), &mut |_, value| {
-            let token: TokenRecord = decode(Table::Meta, Bytes::copy_from_slice(value))?;
+            let token: TokenRecord = decode(Table::Meta, value)?;
             if token.real_user == real_user {
                 found.push(token);
             }

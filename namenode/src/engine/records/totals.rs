@@ -28,10 +28,11 @@ pub(crate) fn require_all(
     tables: &dyn Tables,
     ids: &[InodeId],
 ) -> Result<Vec<TotalsRecord>, StoreError> {
-    let values = multi_get::get_all(tables, Table::Totals, ids)?.into_iter().zip(ids);
-    let decoded =
-        values.map(|(value, id)| decode(Table::Totals, value.ok_or_else(|| missing(*id))?));
-    decoded.collect()
+    let mut records = Vec::with_capacity(ids.len());
+    for (value, id) in multi_get::get_all(tables, Table::Totals, ids)?.iter().zip(ids) {
+        records.push(decode(Table::Totals, value.ok_or_else(|| missing(*id))?)?);
+    }
+    Ok(records)
 }
 
 fn missing(id: InodeId) -> StoreError {
@@ -69,7 +70,7 @@ pub(crate) fn scan_after(
         Bound::Excluded(&after.0.to_be_bytes()),
         &mut |key, value| {
             let id = InodeId(u64::from_be_bytes(exactly(Table::Totals, key)?));
-            visit(id, decode(Table::Totals, bytes::Bytes::copy_from_slice(value))?)
+            visit(id, decode(Table::Totals, value)?)
         },
     )
 }

@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
-use super::{StoreError, Table, Tables, Visit};
+use super::{Key, StoreError, Table, Tables, Visit};
 
 /// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,7 +74,10 @@ impl Change {
 /// Changes of one or more commands, ordered by table and key; at most one for each key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Changes {
-    tables: [BTreeMap<Bytes, Change>; Table::COUNT],
+    /// Most commands change so few records that they fit in one or two nodes.
+    entries: BTreeMap<(Table, Key), Change>,
+    /// One bit for each table that has changes.
+    tables: u64,
 }
 
 impl Changes {
@@ -84,49 +87,59 @@ impl Changes {
     }
 
     /// Records the change of `key`, and returns the one it replaces.
-    pub fn insert(&mut self, table: Table, key: Bytes, change: Change) -> Option<Change> {
-        self.tables[table.index()].insert(key, change)
+    pub fn insert(&mut self, table: Table, key: &[u8], change: Change) -> Option<Change> {
+        self.tables |= 1 << table.index();
+        self.entries.insert((table, Key::new(key)), change)
+    }
+
+    const fn has(&self, table: Table) -> bool {
+        self.tables & 1 << table.index() != 0
     }
 
     /// Returns the change to `key`, if any.
     pub fn get(&self, table: Table, key: &[u8]) -> Option<&Change> {
-        self.tables[table.index()].get(key)
+        if self.has(table) { self.entries.get(&(table, Key::new(key))) } else { None }
     }
 
     /// Returns one table's changes in key order, starting at `from`.
-    pub fn range(&self, table: Table, from: Bound<&[u8]>) -> btree_map::Range<'_, Bytes, Change> {
-        self.tables[table.index()].range::<[u8], _>((from, Bound::Unbounded))
+    pub fn range<'a>(
+        &'a self,
+        table: Table,
+        from: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Change)> + use<'a> {
+        let from = if from == Bound::Unbounded { Bound::Included(&[][..]) } else { from };
+        let entries = if self.has(table) {
+            self.entries.range((from.map(|key| (table, Key::new(key))), Bound::Unbounded))
+        } else {
+            btree_map::Range::default()
+        };
+        entries.map_while(move |(at, change)| (at.0 == table).then_some((&at.1[..], change)))
     }
 
     /// Returns the number of changed keys.
     pub fn len(&self) -> usize {
-        self.tables.iter().map(BTreeMap::len).sum()
+        self.entries.len()
     }
 
     /// Returns whether there are no changes.
     pub fn is_empty(&self) -> bool {
-        self.tables.iter().all(BTreeMap::is_empty)
+        self.entries.is_empty()
     }
 
     /// Iterates over all changes, ordered by table and key.
-    pub fn iter(&self) -> impl Iterator<Item = (Table, &Bytes, &Change)> {
-        Table::ALL.into_iter().zip(&self.tables).flat_map(|(table, changes)| {
-            changes.iter().map(move |(key, change)| (table, key, change))
-        })
+    pub fn iter(&self) -> impl Iterator<Item = (Table, &[u8], &Change)> {
+        self.entries.iter().map(|((table, key), change)| (*table, &key[..], change))
     }
 
     /// Consumes the set and yields all changes, ordered by table and key.
-    pub fn into_entries(self) -> impl Iterator<Item = (Table, Bytes, Change)> {
-        Table::ALL.into_iter().zip(self.tables).flat_map(|(table, changes)| {
-            changes.into_iter().map(move |(key, change)| (table, key, change))
-        })
+    pub fn into_entries(self) -> impl Iterator<Item = (Table, Key, Change)> {
+        self.entries.into_iter().map(|((table, key), change)| (table, key, change))
     }
 
     /// Adds the changes in `later`, which win where both change the same key.
     pub fn merge(&mut self, later: Self) {
-        for (earlier, later) in self.tables.iter_mut().zip(later.tables) {
-            earlier.extend(later);
-        }
+        self.tables |= later.tables;
+        self.entries.extend(later.entries);
     }
 }
 
@@ -150,12 +163,12 @@ impl<'a> WriteSet<'a> {
 
     /// Sets the value at `key`.
     pub fn put(&mut self, table: Table, key: &[u8], value: impl Into<Bytes>) {
-        self.changes.insert(table, Bytes::copy_from_slice(key), Change::Put(value.into()));
+        self.changes.insert(table, key, Change::Put(value.into()));
     }
 
     /// Removes `key`, which need not exist.
     pub fn delete(&mut self, table: Table, key: &[u8]) {
-        self.changes.insert(table, Bytes::copy_from_slice(key), Change::Delete);
+        self.changes.insert(table, key, Change::Delete);
     }
 
     /// Returns the base state, without the changes.
@@ -189,7 +202,7 @@ impl Tables for WriteSet<'_> {
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        let changes = self.changes.range(table, from).map(|(key, change)| (&key[..], change));
+        let changes = self.changes.range(table, from);
         let changes = changes.take_while(|(key, _)| key.starts_with(prefix));
         Change::scan_over(|merge| self.base.scan_prefix(table, prefix, from, merge), changes, visit)
     }

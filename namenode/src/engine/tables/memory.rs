@@ -23,8 +23,8 @@ impl MemoryTables {
     pub fn apply_changes(&mut self, changes: Changes) {
         for (table, key, change) in changes.into_entries() {
             match change {
-                Change::Put(value) => self.tables[table.index()].insert(key, value),
-                Change::Delete => self.tables[table.index()].remove(&key),
+                Change::Put(value) => self.tables[table.index()].insert(key.to_vec().into(), value),
+                Change::Delete => self.tables[table.index()].remove(&key[..]),
             };
         }
     }

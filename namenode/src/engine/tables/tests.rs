@@ -15,11 +15,11 @@ fn tables_are_listed_in_numeric_order() {
 #[test]
 fn merging_keeps_the_later_change_of_a_key() {
     let mut changes = Changes::new();
-    changes.insert(Table::Inodes, Bytes::from_static(b"a"), Change::Delete);
-    changes.insert(Table::Inodes, Bytes::from_static(b"b"), Change::Delete);
+    changes.insert(Table::Inodes, b"a", Change::Delete);
+    changes.insert(Table::Inodes, b"b", Change::Delete);
     let mut later = Changes::new();
-    later.insert(Table::Inodes, Bytes::from_static(b"a"), Change::Put(Bytes::from_static(b"1")));
-    later.insert(Table::Misreplicated, Bytes::from_static(b"a"), Change::Delete);
+    later.insert(Table::Inodes, b"a", Change::Put(Bytes::from_static(b"1")));
+    later.insert(Table::Misreplicated, b"a", Change::Delete);
     changes.merge(later);
     assert_eq!(changes.len(), 3);
     let expected = Change::Put(Bytes::from_static(b"1"));

@@ -161,7 +161,8 @@ async fn an_installation_keeps_the_vote_and_either_the_log_or_the_snapshot() {
     let mut builder =
         StoreBuilder::create(&real(), &template.path().join(SNAPSHOT_DIR), index).unwrap();
     let records = records.into_changes().into_entries();
-    let records = records.map(|(table, key, change)| (table, key, change.value().unwrap().clone()));
+    let records = records
+        .map(|(table, key, change)| (table, key.to_vec().into(), change.value().unwrap().clone()));
     builder.add(records.collect()).unwrap();
     drop((builder.finish().unwrap(), store));
     let resume = |disk: Arc<dyn Disk>, dir: &Path| {

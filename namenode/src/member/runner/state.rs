@@ -96,11 +96,14 @@ impl Runner {
     }
 
     /// Applies a batch of queued changes, appends it to the log, and starts a heartbeat round to confirm the
-    /// leadership. Returns whether more changes are waiting.
+    /// leadership. Returns whether it has started either.
     pub(super) fn propose(&mut self) -> Result<bool, StartError> {
         let is_open =
             self.consensus.has_room() && !self.requests.is_handing_over() && !self.is_store_full();
         let Some((term, number)) = &mut self.term else { return Ok(false) };
+        if !term.has_gathered(self.parts.seams.clock.now(), is_open) {
+            return Ok(false);
+        }
         if is_open && term.has_batch() {
             let mut commands = Vec::new();
             let tick = self.config.election_timeout() / ELECTION_TICKS;
@@ -120,7 +123,7 @@ impl Runner {
         if let Some(round) = term.next_round() {
             self.consensus.start_round(round);
         }
-        Ok(is_open && term.has_batch())
+        Ok(true)
     }
 
     /// Applies a membership change to the store and appends it to the log. Raft uses the new membership only once it is

@@ -12,6 +12,8 @@ use doldam_runtime::tasks::run_blocking;
 const READ_BYTES: usize = 8 << 10;
 /// The most bytes that are encrypted or decrypted before other tasks get a turn.
 const PIECE_BYTES: usize = 16 << 10;
+/// AES is much faster, and the Java client derives its keys again for each piece.
+const AES_PIECE_BYTES: usize = 64 << 10;
 /// After this many bytes, two of a key's 64-bit blocks are equal with a probability of 1 in 500, which would reveal the
 /// XOR of their texts.
 const KEY_BYTES_MAX: u64 = 2 << 30;
@@ -29,7 +31,7 @@ impl Layer {
     fn piece_bytes(&self, output: &[u8]) -> usize {
         match self {
             Self::Token(_) => PIECE_BYTES,
-            Self::Kerberos(halves) => halves.0.message_bytes_max().clamp(1, PIECE_BYTES),
+            Self::Kerberos(halves) => halves.0.message_bytes_max().clamp(1, AES_PIECE_BYTES),
             Self::Responses(_) => {
                 output.first_chunk().map_or(0, |length| 4 + u32::from_be_bytes(*length) as usize)
             }

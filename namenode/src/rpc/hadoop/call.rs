@@ -58,7 +58,7 @@ pub(super) async fn invoke(
         if gate.role.security.is_required() && !origin.is_hadoop_login {
             return Ok(Err(login::no_credentials(gate)));
         }
-        let current = match stale.map(|login| login.origin(gate).map(Box::new)).transpose() {
+        let current = match stale.map(|login| login.origin(gate)).transpose() {
             Ok(current) => current,
             Err(refusal) => return Ok(Err(refusal)),
         };

@@ -251,7 +251,7 @@ impl Connection {
     /// Returns the origin of a call, or the exception after which the connection must close.
     fn authenticate(&mut self) -> Result<Arc<Origin>, Exception> {
         if let Some(LoggedIn { login, .. }) = &self.login {
-            return login.origin(&self.gate).map(Arc::new);
+            return login.origin(&self.gate);
         }
         if self.is_stranger() || self.handshake.is_some() {
             return Err(self.missing_login());

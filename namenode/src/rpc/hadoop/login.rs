@@ -11,6 +11,7 @@ use doldam_proto::FsError;
 use doldam_proto::security::AccessKey;
 use doldam_proto::security::derived_key::Claim;
 use doldam_proto::wire::Caller;
+use parking_lot::Mutex;
 use tonic::Code;
 
 use crate::audit::Origin;
@@ -152,6 +153,11 @@ enum Credential {
     Ticket { identity: Identity, do_as: Option<String> },
 }
 
+/// Returns the last time at which a ticket is accepted.
+fn end_ms(identity: &Identity) -> u64 {
+    identity.expires_ms.saturating_add(SKEW_MS_MAX)
+}
+
 impl Credential {
     fn check(&self, gate: &Gate, peer: &str) -> Result<(Caller, PresentedKey), Exception> {
         let (caller, key) = match self {
@@ -163,7 +169,7 @@ impl Credential {
             }
             Self::Ticket { identity, do_as } => {
                 let principal = identity.client.as_str();
-                let expires_ms = identity.expires_ms.saturating_add(SKEW_MS_MAX);
+                let expires_ms = end_ms(identity);
                 if expires_ms < gate.role.security.seams.clock.wall_ms() {
                     let why = format!("the Kerberos ticket of {principal} has expired");
                     return Err(Exception::new(class::ACCESS_CONTROL, why));
@@ -192,6 +198,8 @@ pub(super) struct Login {
     signer: Option<blake3::Hash>,
     quality: Quality,
     peer: Arc<str>,
+    /// The last origin of a ticket's call, and the version of the security records that it was checked against.
+    checked: Mutex<Option<(Arc<()>, Arc<Origin>)>>,
 }
 
 fn signer_of(key: &PresentedKey) -> Option<blake3::Hash> {
@@ -206,7 +214,8 @@ impl Login {
         peer: &Arc<str>,
     ) -> Result<Self, Exception> {
         let (caller, key) = credential.check(gate, peer)?;
-        Ok(Self { caller, credential, signer: signer_of(&key), quality, peer: Arc::clone(peer) })
+        let (signer, peer) = (signer_of(&key), Arc::clone(peer));
+        Ok(Self { caller, credential, signer, quality, peer, checked: Mutex::default() })
     }
 
     /// Logs in the client with `identity`, who has named `do_as` in the connection context.
@@ -225,8 +234,8 @@ impl Login {
     /// connection would already count towards that user's share.
     pub(super) async fn check_proxy(self, gate: &Gate) -> Result<Self, Exception> {
         let Some(serving) = gate.serving() else { return Ok(self) };
-        let key = self.origin(gate)?.key;
-        let checked = serving.callers.check_proxy(key.as_ref()).await;
+        let origin = self.origin(gate)?;
+        let checked = serving.callers.check_proxy(origin.key.as_ref()).await;
         if let Err(cause @ FsError::NotAllowed { .. }) = checked {
             return decide(gate, || Err(Exception::new(class::AUTHORIZATION, cause.to_string())))
                 .await;
@@ -238,7 +247,28 @@ impl Login {
     ///
     /// If the login is no longer valid, the client is told to retry, and so logs in again. It may have newer
     /// credentials by now, and only the leader may refuse it.
-    pub(super) fn origin(&self, gate: &Gate) -> Result<Origin, Exception> {
+    pub(super) fn origin(&self, gate: &Gate) -> Result<Arc<Origin>, Exception> {
+        // The check of a ticket depends only on its expiry and on the security records.
+        let version = match &self.credential {
+            Credential::Ticket { identity, .. }
+                if gate.role.security.seams.clock.wall_ms() <= end_ms(identity) =>
+            {
+                gate.role.peek(|tables| Ok(tables.security_version().cloned())).flatten()
+            }
+            Credential::Ticket { .. } | Credential::Token(..) => None,
+        };
+        if let Some((version, (checked, origin))) =
+            version.as_ref().zip(self.checked.lock().as_ref())
+            && Arc::ptr_eq(version, checked)
+        {
+            return Ok(Arc::clone(origin));
+        }
+        let origin = Arc::new(self.check_again(gate)?);
+        *self.checked.lock() = version.map(|version| (version, Arc::clone(&origin)));
+        Ok(origin)
+    }
+
+    fn check_again(&self, gate: &Gate) -> Result<Origin, Exception> {
         let checked = self.credential.check(gate, &self.peer);
         let (caller, key) =
             checked.map_err(|refusal| Exception::new(class::RETRIABLE, refusal.message))?;

@@ -156,7 +156,7 @@ impl Invocation<'_> {
             Ok((self.described(tables, &path, &status)?, all_blocks(tables, &path, &status)?))
         });
         let (status, blocks) = read.await.map_err(or_empty)?;
-        let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks, true));
+        let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks, true).into());
         let status = wire::FileStatus { locations, ..status };
         Ok(wire::StatusResponse { status: Some(status) })
     }
@@ -234,7 +234,8 @@ impl Invocation<'_> {
             // A listing does not check that the files may be read, and a token would reveal a block's hash or its data.
             let may_read = !self.caller.authenticated;
             for (entry, blocks) in entries.iter_mut().zip(page.blocks) {
-                entry.locations = blocks.map(|blocks| self.locations(&position, &blocks, may_read));
+                entry.locations =
+                    blocks.map(|blocks| self.locations(&position, &blocks, may_read).into());
             }
         }
         self.escape_names(&path, &mut entries).await?;

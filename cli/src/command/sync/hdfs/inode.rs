@@ -124,7 +124,7 @@ mod tests {
         let blocks = vec![wire::LocatedBlock::default()];
         let mut located = wire::LocatedBlocks { blocks, ..Default::default() };
         change(&mut status, &mut located);
-        wire::FileStatus { locations: Some(located), ..status }.into()
+        wire::FileStatus { locations: Some(located.into()), ..status }.into()
     }
 
     #[test]

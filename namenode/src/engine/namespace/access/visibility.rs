@@ -93,12 +93,13 @@ impl<'a> Viewer<'a> {
         status
     }
 
-    /// Whether the viewer may see the totals `below` of the directory `record`.
-    pub(in crate::engine::namespace) fn sees(
-        self,
-        record: &InodeRecord,
-        below: &DirectoryTotals,
-    ) -> bool {
+    /// Whether the viewer may list and enter the directory `record`.
+    pub(in crate::engine::namespace) fn may_browse(self, record: &InodeRecord) -> bool {
+        self.may(record, &[Access::Read, Access::Enter])
+    }
+
+    /// Whether the viewer may see the totals `below` of a directory that it may browse.
+    pub(in crate::engine::namespace) fn sees_all_of(self, below: &DirectoryTotals) -> bool {
         let Some(caller) = self.caller else { return true };
         let is_all = |name: &str, sum: u64| hash(name).wrapping_mul(below.restricted) == sum;
         let may_list_all = || {
@@ -106,7 +107,6 @@ impl<'a> Viewer<'a> {
                 || is_all(&caller.user, below.restricted_owners)
                 || caller.groups.iter().any(|group| is_all(group, below.restricted_groups))
         };
-        self.may(record, &[Access::Read, Access::Enter])
-            && (below.directories == 0 || (self.census_done && may_list_all()))
+        below.directories == 0 || (self.census_done && may_list_all())
     }
 }

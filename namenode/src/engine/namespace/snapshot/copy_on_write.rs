@@ -81,7 +81,7 @@ pub(crate) fn may_keep(txn: &Transaction<'_>) -> bool {
 
 fn changed(txn: &Transaction<'_>, table: Table) -> Vec<(Bytes, Option<Bytes>)> {
     let changes = txn.set.changes().range(table, std::ops::Bound::Unbounded);
-    changes.map(|(key, change)| (key.clone(), change.value().cloned())).collect()
+    changes.map(|(key, change)| (Bytes::copy_from_slice(key), change.value().cloned())).collect()
 }
 
 /// Saves a record's old `value` once for each directory whose snapshots contain the record. Skips a directory if a

@@ -15,7 +15,7 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::{Caller, InodeRecord};
 
 use super::place::{self, Past, Place};
-use super::{child_names, parse_path, status_of, viewer, with_totals};
+use super::{add_totals, child_names, parse_path, status_of, viewer};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::visibility::Viewer;
 use crate::engine::namespace::access::{self, Operation, Protocol};
@@ -102,8 +102,8 @@ impl<'a> Version<'a> {
         let record = inodes::require(self.tables(), id)?;
         let mut status = self.viewer.redact(status_of(String::new(), id, &record)?, &record);
         if status.is_dir() {
-            status =
-                with_totals(self.viewer, status, &record, &totals::require(self.tables(), id)?);
+            let totals = totals::require(self.tables(), id)?;
+            add_totals(self.viewer, &mut status, self.viewer.may_browse(&record), &totals);
         }
         if self.past.as_ref().is_some_and(|past| !past.attributes_noted) {
             status.changed_below = None;

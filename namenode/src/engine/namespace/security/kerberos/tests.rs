@@ -208,7 +208,7 @@ fn only_a_narrower_proxy_rule_ends_logins_and_a_deleted_user_loses_the_rule() {
 fn set_count(world: &mut World, key: &str, count: u64) {
     let mut changes = Changes::new();
     let value = tables::Change::Put(count.to_be_bytes().to_vec().into());
-    changes.insert(Table::Meta, format!("security/{key}").into(), value);
+    changes.insert(Table::Meta, format!("security/{key}").as_bytes(), value);
     world.tables.apply_changes(changes);
 }
 
