@@ -127,17 +127,16 @@ impl Term {
         self.lingers_until.take_if(|until| now >= *until);
         let target = if self.lingers_until.is_some() { self.pacer.target() } else { 0 };
         let quorum = self.quorum();
-        let callers = || quorum.callers.load(Ordering::SeqCst);
-        if quorum.wakeup.linger(|| target.saturating_sub(self.driver.waiting() + callers())) {
+        let calls = || self.driver.waiting() + quorum.callers.load(Ordering::SeqCst);
+        if quorum.wakeup.linger(|| target.saturating_sub(calls()))
+            || !(self.is_round_due() || (is_open && self.has_batch()))
+        {
             return false;
         }
-        let changes = if is_open && self.has_batch() { self.driver.waiting() } else { 0 };
-        let calls = changes + if self.is_round_due() { callers().max(1) } else { 0 };
-        if calls > 0 {
-            self.pacer.note_batch(calls, !self.in_flight.is_empty());
-            self.lingers_until = (self.pacer.target() > 1).then_some(now + LINGER_MAX);
-        }
-        calls > 0
+        let calls = calls();
+        self.pacer.note_batch(calls, !self.in_flight.is_empty());
+        self.lingers_until = (self.pacer.target() > 1).then_some(now + LINGER_MAX);
+        true
     }
 
     /// Whether enough proposals are queued to start another batch.

@@ -6,6 +6,7 @@ mod damage_test;
 mod directory_test;
 mod durability_test;
 mod read_ahead_test;
+mod term_test;
 mod turns_test;
 
 use std::path::Path;

@@ -50,9 +50,12 @@ pub(crate) fn get(tables: &dyn Tables) -> Result<Option<SecurityRecord>, StoreEr
     read(tables, SECURITY)
 }
 
-/// Returns whether `key` is that of a record of this module, of a token or of an authenticator.
+/// Returns whether `key` is that of any record of this module.
 pub(crate) fn is_record(table: Table, key: &[u8]) -> bool {
-    table == Table::Meta && key.starts_with(SECURITY)
+    let others: [&[u8]; 2] = [b"security/token", b"security/authenticator"];
+    table == Table::Meta
+        && key.starts_with(SECURITY)
+        && !others.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Decodes a record of `table` if it is the `SecurityRecord`.

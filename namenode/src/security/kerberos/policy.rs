@@ -1,5 +1,6 @@
 //! Decides as which user a principal may act. Tickets, sign-ins and delegation tokens all pass [`Policy::admit`] on
-//! every call, so a change of a user or a rule applies immediately.
+//! every call, so a change of a user or a rule applies immediately. A Hadoop connection reuses the result for its
+//! ticket until a [security record](crate::engine::records::security) changes, so it must depend on nothing else.
 
 use std::collections::BTreeMap;
 
