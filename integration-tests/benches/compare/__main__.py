@@ -391,11 +391,11 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
             if getattr(options, name):
                 mode = "--high-availability" if name == "namespace" else "--large-files"
                 parser.error(f"--{name.replace('_', '-')} needs {mode}")
-    if options.production and not options.kdc and not options.from_json:
-        parser.error("--production needs --kdc")
+    if options.production != bool(options.kdc) and not options.from_json:
+        parser.error("--production and --kdc need each other")
     if options.peers and not os.path.isdir(options.peers):
         parser.error(f"--peers: {options.peers} is not a directory")
-    for name in ("doldam", "limits", "baseline", "http_load"):
+    for name in ("doldam", "limits", "baseline", "http_load", "kdc"):
         path = getattr(options, name)
         if path and not (os.path.isfile(path) and os.access(path, os.X_OK)):
             parser.error(f"--{name.replace('_', '-')}: {path} is not an executable file")
@@ -403,7 +403,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if options.hadoop:
         parts = hadoop.PARTS
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
-    modules = {"small-files": small} | {it.__name__: it for it in (production, security, s3, mount, python, erasure, failover)}
+    modules = {it.__name__: it for it in (production, security, s3, mount, python, erasure, failover)}
+    modules["small-files"] = small
     if module := modules.get(mode_name(options)):
         parts = module.PARTS
     options.only = options.only or parts

@@ -180,7 +180,8 @@ def _lines(figures: Figures) -> Iterator[list[str]]:
         ours, theirs = (figures.median(*row.key(system)) for system in (DOLDAM, HDFS))
         cpu = [figures.median(*row.key(system, rows.SERVER_CPU)) for system in (DOLDAM, HDFS)]
         if ours and theirs:
-            yield [row.name, row.unit, *map(shown, (ours, theirs, ours / theirs, cpu[0] / cpu[1]))]
+            share = shown(cpu[0] / cpu[1]) if cpu[1] else ""
+            yield [row.name, row.unit, *map(shown, (ours, theirs, ours / theirs)), share]
         elif ours:
             yield [row.name, row.unit, shown(ours), "", "", ""]
 
