@@ -3,6 +3,7 @@
 //! Concurrency is limited to a number of *slots*. A small file takes one slot. A large file takes half of all slots,
 //! because it has several blocks in flight itself. Jobs are read from their stream only as fast as they are completed.
 
+pub(crate) mod ahead;
 pub(crate) mod destination;
 pub(crate) mod fetching;
 pub(crate) mod growth;

@@ -15,6 +15,7 @@ use crate::output::progress::Progress;
 use crate::output::size::human_bytes;
 use crate::output::summary::Summary;
 use crate::session::Session;
+use crate::transfer::ahead::Ahead;
 use crate::transfer::destination::{Names, place, remote_path};
 use crate::transfer::preserve::{finish_beside, way};
 use crate::transfer::shortfalls::Shortfalls;
@@ -138,8 +139,8 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     session.output.ignore_closed_pipe();
     let umask = session.client_config().umask;
     let (way, filling) = way();
-    let way = args.preserve.then_some(way);
-    let tree = CopyTree { client: client.clone(), target, placement, umask, way };
+    let (way, ahead) = (args.preserve.then_some(way), Ahead::default());
+    let tree = CopyTree { client: client.clone(), target, placement, umask, way, ahead };
     let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let copy = Copy {
         client,

@@ -1,6 +1,5 @@
 //! `put`: uploads local files, directories and standard input.
 
-mod ahead;
 pub(crate) mod tree;
 
 use std::fmt;
@@ -23,6 +22,7 @@ use crate::output::raw_stdin;
 use crate::output::size::{human_bytes, human_rate, human_seconds};
 use crate::output::summary::Summary;
 use crate::session::Session;
+use crate::transfer::ahead::Ahead;
 use crate::transfer::destination::{Existing, Names, Placement, place, remote_path};
 use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, LeaseWait, earlier_copy};
@@ -219,7 +219,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
         parents: args.parents,
         keeps_links: args.links,
         way: args.preserve.then_some(way),
-        creates_ahead: std::sync::Arc::default(),
+        ahead: Ahead::default(),
     };
     let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let slots = Slots::for_storing(settings.parallel);

@@ -171,8 +171,7 @@ pub(crate) async fn keep_private(
     target: &FsPath,
     umask: u32,
 ) -> Result<(), ClientError> {
-    let usual = 0o777 & !umask;
-    if !permissions.has_acl() && (permissions.bits() | 0o700) & usual == usual {
+    if has_usual_bits(permissions, umask) {
         return Ok(());
     }
     // Under a default ACL, the umask did not apply, and the group bits are the mask.
@@ -181,6 +180,12 @@ pub(crate) async fn keep_private(
         Some(kept) if kept != given.mode() => client.set_permissions(target, kept).await,
         Some(_) | None => Ok(()),
     }
+}
+
+/// Whether a directory with `permissions` allows all that a new one does.
+pub(crate) fn has_usual_bits(permissions: Permissions, umask: u32) -> bool {
+    let usual = 0o777 & !umask;
+    !permissions.has_acl() && (permissions.bits() | 0o700) & usual == usual
 }
 
 /// Gives the recreated `parents` their attributes, and warns of them and of `incomplete` other entries if the user may

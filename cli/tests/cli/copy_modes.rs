@@ -93,8 +93,11 @@ fn directories_that_are_created_concurrently_get_their_own_modes() {
         chmod(&cluster, &format!("tree/{index}/open"), 0o755);
     }
     cluster.line("put tree /tree").ok();
-    assert_eq!(stat(&cluster, "%a", "/tree/*"), ["700"; 150].join(" "));
-    assert_eq!(stat(&cluster, "%a", "/tree/*/open"), ["755"; 150].join(" "));
+    cluster.line("cp -r /tree /copy").ok();
+    for tree in ["/tree", "/copy"] {
+        assert_eq!(stat(&cluster, "%a", &format!("{tree}/*")), ["700"; 150].join(" "));
+        assert_eq!(stat(&cluster, "%a", &format!("{tree}/*/open")), ["755"; 150].join(" "));
+    }
 }
 
 #[test]

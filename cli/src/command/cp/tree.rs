@@ -1,12 +1,15 @@
 //! The steps of a `cp` in a traversal: walks sources and creates directories, both in the cluster.
 
-use doldam_client::{Client, ClientError};
+use doldam_client::{Client, ClientError, Permissions};
 use doldam_proto::path::FsPath;
 
 use crate::error::CommandError;
 use crate::transfer::Job;
+use crate::transfer::ahead::Ahead;
 use crate::transfer::destination::{Placement, below};
-use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, keep_private, portable};
+use crate::transfer::preserve::{
+    DirectoryGuard, DirectoryStack, has_usual_bits, keep_private, portable,
+};
 use crate::transfer::traversal::{Position, Tree, Walk, walk_cluster};
 use crate::tree::remote_tree::RemoteEntry;
 
@@ -36,6 +39,7 @@ pub(super) struct CopyTree {
     pub(super) umask: u32,
     /// With `--preserve`, queues each source directory and its copy to have their attributes copied.
     pub(super) way: Option<DirectoryStack<(RemoteEntry, FsPath)>>,
+    pub(super) ahead: Ahead,
 }
 
 impl Tree for CopyTree {
@@ -47,7 +51,15 @@ impl Tree for CopyTree {
     fn open(&self, source: RemoteEntry) -> Result<(FsPath, Walk<RemoteEntry>), CommandError> {
         let root = below(&self.target, &self.placement, source.path.name());
         let root = root.map_err(|error| too_long(&source.path, &error))?;
-        Ok((root, walk_cluster(&self.client, source)))
+        let umask = self.umask;
+        let permissions = move |entry: &RemoteEntry| {
+            let source = entry.status.permissions;
+            let needs_no_limit = is_readable_by_all(source) && has_usual_bits(source, umask);
+            needs_no_limit.then_some(Permissions::OLD_DIRECTORY)
+        };
+        let walk = walk_cluster(&self.client, source);
+        let walk = self.ahead.of(&self.client, &root, walk, permissions);
+        Ok((root, walk))
     }
 
     fn plan(
@@ -72,6 +84,10 @@ impl Tree for CopyTree {
             made => made.map(drop),
         };
         made.map_err(CommandError::cluster("create the directory", target))?;
+        // With `--preserve`, the traversal must enter each directory.
+        if self.way.is_none() {
+            self.ahead.allow();
+        }
         // A directory that only receives the contents of the source is not a copy of it.
         let is_copy = self.placement == Placement::As || *target != self.target;
         if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
@@ -79,6 +95,10 @@ impl Tree for CopyTree {
         }
         Ok(())
     }
+}
+
+fn is_readable_by_all(directory: Permissions) -> bool {
+    !directory.has_acl() && directory.bits() & 0o055 == 0o055
 }
 
 /// Keeps the new directory `target` from being more accessible than `source`, except through a default ACL.
@@ -89,7 +109,7 @@ async fn restrict(
     umask: u32,
 ) -> Result<(), ClientError> {
     let mut limit = source.status.permissions;
-    if limit.has_acl() || limit.bits() & 0o055 != 0o055 {
+    if !is_readable_by_all(limit) {
         let copy = client.stat(target).await?;
         if !copy.permissions.has_acl() {
             let acl = client.acl_of(source.path.as_str(), &source.status).await?;

@@ -1,24 +1,19 @@
 //! The steps of a `put` in a traversal: walks local sources, and creates directories in the cluster.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use doldam_client::Client;
 use doldam_proto::path::FsPath;
 use futures::stream::{self, StreamExt, TryStreamExt};
 
-use super::ahead::Ahead;
 use super::{existing, is_stdin};
 use crate::error::CommandError;
+use crate::transfer::ahead::Ahead;
 use crate::transfer::destination::{Claim, Existing, Placement, Source, below};
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes, reopen};
 use crate::transfer::traversal::{Position, Tree, Walk};
 use crate::transfer::{Job, new_directory};
 use crate::tree::local_tree::{self, LocalEntry, LocalKind};
-
-/// How many entries ahead of the uploads the directories are created.
-const LOOK_AHEAD: usize = 128;
 
 /// One file to upload.
 #[derive(Debug)]
@@ -54,34 +49,7 @@ pub(super) struct PutTree {
     pub(super) keeps_links: bool,
     /// With `--preserve`, queues directories to have their attributes set.
     pub(super) way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
-    /// Whether the current source's subdirectories may be created concurrently, with their parents. That needs its own
-    /// directory to exist. With `--preserve`, the traversal must enter each directory.
-    pub(super) creates_ahead: Arc<AtomicBool>,
-}
-
-impl PutTree {
-    /// Creates the directories of `walk` concurrently, and removes them from it. One that fails stays in the walk, so
-    /// that the traversal tries it again, reports it and skips its contents.
-    fn create_ahead(
-        &self,
-        root: FsPath,
-        walk: Walk<(PathBuf, LocalKind)>,
-    ) -> Walk<(PathBuf, LocalKind)> {
-        self.creates_ahead.store(false, Ordering::Relaxed);
-        let mut ahead = Ahead::new(self.client.clone(), Arc::clone(&self.creates_ahead));
-        let create = move |found: Result<(Position, (PathBuf, LocalKind)), CommandError>| {
-            let directory =
-                found.as_ref().ok().filter(|(at, _)| at.is_dir && !at.relative.is_empty());
-            let creating = directory.map(|(at, (source, _))| {
-                ahead.create(source, target_of(&root, &at.relative, source).ok())
-            });
-            async move {
-                let Some(creating) = creating else { return Some(found) };
-                (!creating.await).then_some(found)
-            }
-        };
-        walk.map(create).buffered(LOOK_AHEAD).filter_map(std::future::ready).boxed()
-    }
+    pub(super) ahead: Ahead,
 }
 
 impl Tree for PutTree {
@@ -111,7 +79,11 @@ impl Tree for PutTree {
                 (Position { relative, is_dir: kind == LocalKind::Directory }, (path, kind))
             },
         );
-        Ok((root.clone(), self.create_ahead(root, walk.boxed())))
+        let client = self.client.clone();
+        let permissions =
+            move |entry: &Self::Entry| new_directory::for_upload(&client, &entry.0).ok();
+        let walk = self.ahead.of(&self.client, &root, walk.boxed(), permissions);
+        Ok((root, walk))
     }
 
     fn plan(
@@ -147,7 +119,10 @@ impl Tree for PutTree {
         };
         let is_new =
             client.mkdir_with(target, !checked || exists, permissions).await.map_err(failed())?;
-        self.creates_ahead.store(self.way.is_none(), Ordering::Relaxed);
+        // With `--preserve`, the traversal must enter each directory.
+        if self.way.is_none() {
+            self.ahead.allow();
+        }
         // A directory that only receives the contents of the source is not a copy of it.
         let is_copy = self.placement == Placement::As || *target != self.target;
         if let Some((way, kept)) = self.way.as_mut().zip(kept).filter(|_| is_copy) {
