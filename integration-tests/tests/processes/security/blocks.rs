@@ -216,7 +216,7 @@ async fn each_small_copy_needs_both_tokens(tls: &Caller, own: &Target, stored: &
     let copies = [
         (own, compose(own.id, stored.id, Bytes::new())),
         (own, compose(own.id + 1, stored.id, token())),
-        (stored, compose(stored.id, stored.id, token())),
+        (own, request("read", own.id)),
     ];
     let errors = tls.copy_errors(copies).await;
     for (index, reason) in
