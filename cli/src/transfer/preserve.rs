@@ -160,6 +160,8 @@ pub(crate) fn writable(permissions: Permissions) -> Permissions {
     Permissions::new(permissions.bits() | 0o200).unwrap_or(permissions)
 }
 
+const STICKY: u32 = 0o1000;
+
 /// Restricts the new directory `target` to its source's `permissions`, so that a private directory stays private. The
 /// owner keeps full access, which is needed to fill it. `umask` is the mask with which the directory was created.
 ///
@@ -176,7 +178,7 @@ pub(crate) async fn keep_private(
     }
     // Under a default ACL, the umask did not apply, and the group bits are the mask.
     let given = client.stat(target).await?.permissions;
-    match Permissions::new((permissions.bits() | 0o700) & given.bits()) {
+    match Permissions::new((permissions.bits() | 0o700) & (given.bits() | STICKY)) {
         Some(kept) if kept != given.mode() => client.set_permissions(target, kept).await,
         Some(_) | None => Ok(()),
     }
@@ -185,7 +187,7 @@ pub(crate) async fn keep_private(
 /// Whether a directory with `permissions` allows all that a new one does.
 pub(crate) fn has_usual_bits(permissions: Permissions, umask: u32) -> bool {
     let usual = 0o777 & !umask;
-    !permissions.has_acl() && (permissions.bits() | 0o700) & usual == usual
+    !permissions.has_acl() && (permissions.bits() | 0o700) & (usual | STICKY) == usual
 }
 
 /// Gives the recreated `parents` their attributes, and warns of them and of `incomplete` other entries if the user may

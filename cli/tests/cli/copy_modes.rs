@@ -85,6 +85,17 @@ fn every_copy_of_a_tree_has_the_modes_of_its_source() {
 }
 
 #[test]
+fn the_copy_of_a_sticky_directory_is_sticky() {
+    let cluster = Cluster::with_datanodes(1);
+    for line in
+        ["mkdir -p /tree/shared", "chmod 1777 /tree/shared", "--umask 000 cp -r /tree /copy"]
+    {
+        cluster.line(line).ok();
+    }
+    assert_eq!(stat(&cluster, "%a", "/copy/shared"), "1777");
+}
+
+#[test]
 fn directories_that_are_created_concurrently_get_their_own_modes() {
     let cluster = Cluster::with_datanodes(1);
     for index in 0..150 {
