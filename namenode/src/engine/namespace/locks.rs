@@ -24,6 +24,25 @@ pub(crate) struct Conflict {
     pub(crate) range: LockRange,
 }
 
+/// The starts of some ranges in order, each with the furthest end of the ranges up to it.
+struct Reach(Vec<(u64, u64)>);
+
+impl Reach {
+    fn of<'r>(ranges: impl Iterator<Item = &'r LockRange>) -> Self {
+        let mut ends: Vec<_> = ranges.map(|range| (range.first, range.last)).collect();
+        ends.sort_unstable();
+        for index in 1..ends.len() {
+            ends[index].1 = ends[index].1.max(ends[index - 1].1);
+        }
+        Self(ends)
+    }
+
+    fn overlaps(&self, range: &LockRange) -> bool {
+        let before = &self.0[..self.0.partition_point(|(first, _)| *first <= range.last)];
+        before.last().is_some_and(|(_, last)| *last >= range.first)
+    }
+}
+
 /// Returns a lock on `inode` that keeps `client` from holding all of `wanted`.
 pub(crate) fn conflict(
     tables: &dyn Tables,
@@ -32,8 +51,11 @@ pub(crate) fn conflict(
     wanted: &[LockRange],
 ) -> Result<Option<Conflict>, StoreError> {
     let mut found = None;
+    let (all, exclusive) =
+        (Reach::of(wanted.iter()), Reach::of(wanted.iter().filter(|it| it.exclusive)));
     locks::scan(tables, Some(inode), &mut |_, other, LockRecord { ranges, holder, .. }| {
-        let excludes = |held: &LockRange| wanted.iter().any(|range| range.conflicts(held));
+        let excludes =
+            |held: &LockRange| if held.exclusive { &all } else { &exclusive }.overlaps(held);
         let Some(range) = ranges.into_iter().find(excludes).filter(|_| other != client) else {
             return CONTINUE;
         };

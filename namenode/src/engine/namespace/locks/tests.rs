@@ -40,6 +40,17 @@ fn only_overlapping_ranges_conflict_also_in_safe_mode_and_after_a_deletion() {
 }
 
 #[test]
+fn a_long_range_conflicts_also_if_shorter_ones_follow_its_start() {
+    let mut world = World::new();
+    let file = world.write_file("/f", &[5]).inode_id;
+    lock(&mut world, 1, file, &[range(50, 50, false)]).unwrap();
+    for is_exclusive in [true, false] {
+        let wanted = [range(60, 61, true), range(0, 99, is_exclusive), range(5, 6, true)];
+        assert_eq!(lock(&mut world, 2, file, &wanted).is_err(), is_exclusive);
+    }
+}
+
+#[test]
 fn an_expired_holder_learns_of_it_and_its_fenced_requests_fail() {
     let mut world = World::new();
     let inode_id = world.write_file("/f", &[5]).inode_id;
