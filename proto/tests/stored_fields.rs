@@ -29,6 +29,7 @@ const ADDED: &[(&str, u32, &str)] = &[
     ("FormatCommand", 2, "format 5"),
     ("NewAccess", 7, "format 5"),
     ("NewAccess", 8, "format 5"),
+    ("NewAccess", 9, "format 5"),
     ("SetNodeModeCommand", 9, "format 5"),
     ("InodeRecord", 32, "format 5"),
     ("EntryCommand", 7, "format 5"),

@@ -1,16 +1,17 @@
 //! Commits a patch: plans its blocks, has the datanodes build them, and lets the namenode swap them in.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::block::AllocatedBlock;
 use doldam_proto::convert::patch::PatchRanges;
+use doldam_proto::digest::FileDigest;
+use doldam_proto::file::FileStatus;
+use doldam_proto::id::InodeId;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES, PATCH_RANGES_MAX};
 use doldam_proto::path::FsPath;
-use doldam_proto::wire::{PatchedFile, XattrMode};
+use doldam_proto::wire::{CopySource, PatchedFile};
 use doldam_runtime::telemetry::request_span;
 use futures::stream::{self, StreamExt};
 use tracing::Instrument;
@@ -25,7 +26,7 @@ use crate::read::open_file::OpenFile;
 use crate::read::reader::FileReader;
 use crate::write::create::{NewFile, WriteOptions};
 use crate::write::driver::OpenWrite;
-use crate::write::writer::WriteReport;
+use crate::write::writer::{FileWriter, FlushGuard, WriteReport};
 
 /// The number of blocks that are built at a time.
 const PARALLEL: usize = 4;
@@ -37,8 +38,8 @@ pub struct PatchWrite {
     write: OpenWrite,
     base: Arc<OpenFile>,
     first: Option<AllocatedBlock>,
-    /// Present if this writes a new file in place of `base`, with the extended attributes that it is to get.
-    replaced: Option<BTreeMap<String, Bytes>>,
+    /// Whether this writes a new file in place of `base`.
+    is_version: bool,
 }
 
 /// The written bytes of one block.
@@ -82,32 +83,51 @@ impl Client {
             None => None,
         };
         match OpenWrite::patch(self.inner(), path.clone(), status, file, near).await {
-            Ok((write, first)) => Ok(PatchWrite { write, base, first, replaced: None }),
-            Err(error) if error.is_version() => Box::pin(self.begin_version(path, base)).await,
+            Ok((write, first)) => Ok(PatchWrite { write, base, first, is_version: false }),
+            Err(error) if error.is_version() => {
+                let source = source_of(&base);
+                let begun = self.begin_version(path, status, Some(&source), FirstBlock::Later);
+                let (write, first) = Box::pin(begun).await?;
+                Ok(PatchWrite { write, base, first, is_version: true })
+            }
             Err(error) => Err(error),
         }
     }
 
-    /// Begins the next version of a file in a bucket with versioning.
+    /// For the mount: opens an empty next version of the file `inode` in a bucket with versioning. `digest` is the one
+    /// that the mount knows.
+    #[doc(hidden)]
+    pub async fn restart_version(
+        &self,
+        path: FsPath,
+        inode: InodeId,
+        digest: Option<FileDigest>,
+    ) -> Result<FileWriter, ClientError> {
+        let status = FileStatus { inode, digest, ..self.stat(&path).await? };
+        let (write, first) = self.begin_version(path, &status, None, FirstBlock::Now).await?;
+        let mut writer = FileWriter::create(write, first, self.inner().config.retained_bytes_max);
+        writer.guard(FlushGuard::Closed);
+        Ok(writer)
+    }
+
+    /// Begins the version that replaces `base` in a bucket with versioning, instead of a change in place.
     async fn begin_version(
         &self,
         path: FsPath,
-        base: Arc<OpenFile>,
-    ) -> Result<PatchWrite, ClientError> {
+        base: &FileStatus,
+        source: Option<&CopySource>,
+        first: FirstBlock,
+    ) -> Result<(OpenWrite, Option<AllocatedBlock>), ClientError> {
         let options = WriteOptions {
-            replication: Some(base.status.replication),
-            block_bytes: Some(base.status.block_bytes),
+            replication: Some(base.replication),
+            block_bytes: Some(base.block_bytes),
             overwrite: true,
-            replaces: base.status.digest,
+            replaces: base.digest,
             ..WriteOptions::default()
         };
-        let (replaced, name) = (self.xattrs(&path).await?, options.replaced_name(&path));
-        // With a source, a version that is locked at once inherits its headers.
-        let source = source_of(&base);
-        let new = NewFile { source: Some(&source), ..NewFile::new(&options, name) };
-        let (write, _) =
-            OpenWrite::create_with(self.inner(), path.clone(), new, FirstBlock::Later).await?;
-        Ok(PatchWrite { write, base, first: None, replaced: Some(replaced) })
+        let new = NewFile::new(&options, options.replaced_name(&path));
+        let new = NewFile { source, edited: Some(base.inode), ..new };
+        Box::pin(OpenWrite::create_with(self.inner(), path.clone(), new, first)).await
     }
 }
 
@@ -143,9 +163,10 @@ impl PatchWrite {
     async fn build_and_complete(&mut self, patch: &Patch) -> Result<WriteReport, ClientError> {
         let (base, mut first) = (&self.base, self.first.take());
         let block_bytes = base.status.block_bytes;
-        let indexes: Box<dyn Iterator<Item = u32> + Send> = match self.replaced {
-            Some(_) => Box::new(0..patch.length.div_ceil(block_bytes) as u32),
-            None => Box::new(patch.changed_blocks(block_bytes)),
+        let indexes: Box<dyn Iterator<Item = u32> + Send> = if self.is_version {
+            Box::new(0..patch.length.div_ceil(block_bytes) as u32)
+        } else {
+            Box::new(patch.changed_blocks(block_bytes))
         };
         let plan = |index| {
             let kept = patch.kept_of(index, block_bytes);
@@ -155,12 +176,6 @@ impl PatchWrite {
         let made = make_planned(&self.write, plans, PARALLEL, None).await?;
         let (status, under_replicated_blocks) =
             self.write.complete(patch.length, made.commits).await?;
-        for (name, value) in self.replaced.take().into_iter().flatten() {
-            let (metadata, path) = (&self.write.inner.metadata, &self.write.path);
-            if let Err(error) = metadata.set_xattr(path, &name, value, XattrMode::default()).await {
-                tracing::warn!(%path, name, %error, "a new version lacks an extended attribute of the old one");
-            }
-        }
         Ok(WriteReport {
             status,
             bytes: patch.ranges.iter().map(|(start, end)| end - start).sum(),

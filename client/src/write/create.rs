@@ -3,6 +3,7 @@
 use doldam_proto::block::BlockBytes;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::file::Durability;
+use doldam_proto::id::InodeId;
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::{CannedAcl, CopySource, NewAccess, ObjectStart, SpareBlock};
@@ -63,6 +64,8 @@ pub(crate) struct NewFile<'a> {
     pub(crate) source: Option<&'a CopySource>,
     pub(crate) canned: CannedAcl,
     pub(crate) spare: Option<&'a SpareBlock>,
+    /// The S3 version that it replaces instead of a change in place.
+    pub(crate) edited: Option<InodeId>,
 }
 
 impl<'a> NewFile<'a> {
@@ -74,6 +77,7 @@ impl<'a> NewFile<'a> {
             source: None,
             canned: CannedAcl::Unspecified,
             spare: None,
+            edited: None,
         }
     }
 
@@ -91,6 +95,7 @@ impl<'a> NewFile<'a> {
             parent_umask: self.object.is_none().then_some(umask),
             canned: self.canned.into(),
             source: self.source.cloned().map(Box::new),
+            edited_inode_id: self.edited.unwrap_or_default().0,
             ..NewAccess::default()
         }
     }

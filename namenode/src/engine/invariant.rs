@@ -94,7 +94,7 @@ fn check_all(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError
     past::check(&state, tables, found)?;
     versions::check(&state, tables, found)?;
     owners::check(&state, tables, found)?;
-    locks::check(tables, found)?;
+    locks::check(&state, tables, found)?;
     tokens::check(tables, found)?;
     format::check(tables, found)?;
     totals::check(&state, tables, found)

@@ -144,8 +144,11 @@ impl Table {
             _ if self.is_in_snapshot(parent) || name == SNAPSHOT_DIR => {
                 SNAPSHOT_INOS + self.next_number()
             }
-            // Its number is that of a later S3 version, which an edit has put in its place.
-            _ if self.inodes.get(&stored.id.0).is_some_and(|it| it.stored.id != stored.id) => {
+            // Its number is in use for another S3 version, or for its former identity.
+            _ if self.inodes.get(&stored.id.0).is_some_and(|it| {
+                (it.stored.id, it.stored.identity()) != (stored.id, stored.identity())
+            }) =>
+            {
                 SPARE_INOS + self.next_number()
             }
             _ => stored.id.0,

@@ -6,9 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use doldam_client::locks::Fence;
-use doldam_client::{
-    Client, ClientError, EntryChange, FileWriter, FsPath, WriteOptions, WriteReport,
-};
+use doldam_client::{Client, ClientError, EntryChange, FileWriter, FsPath, WriteReport};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use tracing::warn;
@@ -424,9 +422,7 @@ async fn reopen(
     match append.low_memory(true).durable(true).open().await {
         Err(error) if error.is_version() && kept > 0 => Ok(None),
         Err(error) if error.is_version() => {
-            let replaces = base.version.digest;
-            let options = WriteOptions { overwrite: true, replaces, ..WriteOptions::default() };
-            Box::pin(lease.create(&path).options(options).open()).await.map(Some)
+            Box::pin(lease.restart_version(path, base.id, base.version.digest)).await.map(Some)
         }
         opened => opened.map(Some),
     }

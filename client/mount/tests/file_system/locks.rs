@@ -3,7 +3,7 @@
 use std::future::{Pending, pending, ready};
 use std::sync::Arc;
 
-use doldam_client::ClientConfig;
+use doldam_client::{ClientConfig, XattrMode};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_mount::{Errno, FileSystem, Lock, LockRange, ROOT, SetAttr, Settings};
@@ -36,6 +36,26 @@ async fn a_lock_holds_through_the_versions_of_a_file() {
     let mount = Mount::start(1).await;
     mount.enable_versioning().await;
     count_and_restart(mount).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_that_is_emptied_and_rewritten_keeps_its_lock_and_its_settings() {
+    let mount = Mount::start(1).await;
+    mount.enable_versioning().await;
+    let other = second(&mount).await;
+    let file = mount.open(ROOT, "f", false).await;
+    mount.write(file, 0, b"old").await.unwrap();
+    mount.fs.lock(lock(file.handle, 0, 0, true), AT_ONCE).await.unwrap();
+    mount.fs.fsync(file.handle).await.unwrap();
+    mount.other.set_xattr("/m/f", "user.note", "kept", XattrMode::Any).await.unwrap();
+    mount.other.set_replication("/m/f", 2).await.unwrap();
+    mount.resize(file, 0).await.unwrap();
+    mount.write(file, 0, b"new").await.unwrap();
+    mount.fs.fsync(file.handle).await.unwrap();
+    assert_eq!(other.lock(lock(open(&other).await, 0, 0, true), AT_ONCE).await, Err(Errno::AGAIN));
+    assert_eq!(mount.other.read("/m/f").await.unwrap()[..], *b"new");
+    assert_eq!(mount.other.stat("/m/f").await.unwrap().replication, 2);
+    assert_eq!(mount.other.xattrs("/m/f").await.unwrap().len(), 1);
 }
 
 async fn count_and_restart(mut mount: Mount) {

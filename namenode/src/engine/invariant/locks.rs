@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
-use super::Findings;
-use crate::engine::records::{CONTINUE, locks};
+use super::{Findings, Snapshot};
+use crate::engine::records::{CONTINUE, children, locks};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-pub(super) fn check(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError> {
+pub(super) fn check(
+    state: &Snapshot,
+    tables: &dyn Tables,
+    found: &mut Findings,
+) -> Result<(), StoreError> {
     let mut rows = Vec::new();
     locks::scan(tables, None, &mut |inode, client, record| {
         rows.push((inode, client, record));
@@ -31,6 +35,23 @@ pub(super) fn check(tables: &dyn Tables, found: &mut Findings) -> Result<(), Sto
         stored.insert(key.to_vec(), value.to_vec());
         ControlFlow::Continue(())
     })?;
+    // A current file must bear its identity. Any other may.
+    for (id, record) in &state.inodes {
+        let Some(file) = &record.file else { continue };
+        let identity = if file.first_inode_id == 0 { id.0 } else { file.first_inode_id };
+        let key = [&[locks::BEARERS][..], &identity.to_be_bytes()].concat();
+        let is_current = record.parent_id != 0
+            && !record.name.starts_with(children::HIDDEN)
+            && file.pending.as_ref().is_none_or(|write| write.visible);
+        let value = id.0.to_be_bytes().to_vec();
+        if identity != id.0 && (is_current || stored.get(&key) == Some(&value)) {
+            if expected.insert(key, value).is_some() {
+                found.add(Table::Locks, format!("two files have the identity {identity}"));
+            }
+        } else if is_current && stored.contains_key(&key) {
+            found.add(Table::Locks, format!("another file has the identity of {id}"));
+        }
+    }
     found.compare(Table::Locks, &expected, &stored);
     Ok(())
 }

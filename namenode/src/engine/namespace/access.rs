@@ -42,8 +42,8 @@ use super::attributes::xattr;
 use super::resolve::{AncestorPath, ascend, parse};
 use super::tree::entry::{attributes_of, rename_of};
 use super::write::lease::find_write;
-use super::{NamespaceError, object, versions, view};
-use crate::engine::records::{children, inodes};
+use super::{NamespaceError, object, view};
+use crate::engine::records::{children, inodes, locks};
 use crate::engine::tables::{StoreError, Tables};
 
 /// The caller who reads a public bucket of a secured cluster. No user's name has a colon.
@@ -149,14 +149,15 @@ pub(crate) fn find_by_id(
     }
 }
 
-/// Checks that `caller` may lock the file `id`: as its owner, or by reaching it and being able to read or write it.
+/// Checks that `caller` may lock the file with the identity `id`: as its owner, or by reaching it and being able to
+/// read or write it.
 pub(crate) fn check_lock(
     tables: &dyn Tables,
     caller: &Caller,
     id: InodeId,
 ) -> Result<(), NamespaceError> {
-    let Some(record) = versions::latest_edit(tables, id)?.filter(|it| it.owner != caller.user)
-    else {
+    let record = inodes::get(tables, locks::bearer(tables, id)?)?;
+    let Some(record) = record.filter(|it| it.owner != caller.user) else {
         return Ok(());
     };
     let is_open_to = |access| entry::allows(&record, caller, &[access]);

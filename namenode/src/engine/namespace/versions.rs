@@ -11,6 +11,7 @@
 pub(super) mod bucket;
 pub(super) mod commands;
 pub(crate) mod expiry;
+pub(super) mod identity;
 pub(super) mod locks;
 pub(super) mod retire;
 pub(super) mod settle;
@@ -64,22 +65,6 @@ pub(crate) fn id_of(record: &InodeRecord) -> u64 {
 /// Returns the place of a noncurrent version, or that which the entries of a deleted directory inherit.
 pub(crate) fn place_of(record: &InodeRecord) -> Option<&Noncurrent> {
     record.version.as_ref()?.noncurrent.as_ref()
-}
-
-/// Returns the record of the current version if that continues the version `first`, and otherwise that of `first`.
-pub(super) fn latest_edit(
-    tables: &dyn Tables,
-    first: InodeId,
-) -> Result<Option<InodeRecord>, StoreError> {
-    let record = inodes::get(tables, first)?;
-    let Some(place) = record.as_ref().and_then(place_of) else { return Ok(record) };
-    let mut current = Some(InodeId(place.bucket_id));
-    for name in place.key.split('/') {
-        current = current.map(|parent| children::get(tables, parent, name)).transpose()?.flatten();
-    }
-    let continues =
-        |it: &InodeRecord| it.file.as_ref().is_some_and(|it| it.first_inode_id == first.0);
-    Ok(read(tables, current)?.map(|found| found.1).filter(continues).or(record))
 }
 
 pub(super) fn is_marker(record: &InodeRecord) -> bool {

@@ -5,6 +5,7 @@
 //! | 0, inode u64, client 16 bytes | `LockRecord` |
 //! | 1, client 16 bytes, inode u64 | nothing |
 //! | 2, user (UTF-8) | the number of that user's ranges, u64 |
+//! | 3, identity u64 | the inode that bears it, u64, if that has another id |
 
 use std::ops::Bound;
 
@@ -18,6 +19,7 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 const BY_INODE: u8 = 0;
 const BY_CLIENT: u8 = 1;
 const BY_USER: u8 = 2;
+pub(crate) const BEARERS: u8 = 3;
 
 fn key(inode: InodeId, client: ClientId) -> Vec<u8> {
     [&[BY_INODE][..], &inode.0.to_be_bytes(), &client.0].concat()
@@ -31,6 +33,24 @@ pub(crate) fn client_key(client: ClientId, inode: InodeId) -> Vec<u8> {
 /// Returns the key that counts the ranges of `user`.
 pub(crate) fn user_key(user: &str) -> Vec<u8> {
     [&[BY_USER], user.as_bytes()].concat()
+}
+
+fn bearer_key(identity: InodeId) -> Vec<u8> {
+    [&[BEARERS][..], &identity.0.to_be_bytes()].concat()
+}
+
+/// Returns the inode that is locked as `identity`. It differs only for an edited S3 version.
+pub(crate) fn bearer(tables: &dyn Tables, identity: InodeId) -> Result<InodeId, StoreError> {
+    let value = tables.get(Table::Locks, &bearer_key(identity))?;
+    value.map_or(Ok(identity), |value| super::inodes::id_of(&value))
+}
+
+pub(crate) fn put_bearer(set: &mut WriteSet<'_>, identity: InodeId, bearer: InodeId) {
+    if bearer == identity {
+        set.delete(Table::Locks, &bearer_key(identity));
+    } else {
+        set.put(Table::Locks, &bearer_key(identity), bearer.0.to_be_bytes().to_vec());
+    }
 }
 
 /// Returns the locks of `client` on `inode`.

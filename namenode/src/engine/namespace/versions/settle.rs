@@ -9,7 +9,7 @@ use doldam_proto::object::VersionPath;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{FileRecord, InodeRecord, ObjectVersion};
 
-use super::{Spot, bucket, id_of, is_exempt, is_hidden, locks, next_id, refusal, retire};
+use super::{Spot, bucket, id_of, identity, is_exempt, is_hidden, locks, next_id, refusal, retire};
 use crate::engine::namespace::attributes::usage::{listed_in, shown_in};
 use crate::engine::namespace::changed_inodes::{ChangedInode, ChangedInodes};
 use crate::engine::namespace::resolve::parse;
@@ -28,7 +28,10 @@ pub(in crate::engine::namespace) fn settle(
     retire::add_markers(txn)?;
     locks::check_headers(txn)?;
     for &ChangedInode { id, ref before, ref after, .. } in &*changed.of(txn)? {
-        let Some(after) = after else { continue };
+        let Some(after) = after else {
+            before.as_ref().map(|before| identity::release(txn, id, before)).transpose()?;
+            continue;
+        };
         if after.file.is_none() {
             before.as_ref().map(|before| bucket::check_move(txn, id, before, after)).transpose()?;
             continue;
@@ -38,6 +41,9 @@ pub(in crate::engine::namespace) fn settle(
         }
         if listed_in(after).is_some() {
             label(txn, id, before.as_deref(), InodeRecord::clone(after))?;
+        }
+        if shown_in(after).is_some() && before.as_deref().and_then(shown_in).is_none() {
+            identity::claim(txn, id)?;
         }
     }
     let completed = if let Kind::Create(created) = outcome {

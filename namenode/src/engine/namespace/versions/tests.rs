@@ -1,5 +1,6 @@
 //! Tests of S3 versions. The `World` checks the invariants after each command.
 
+mod edits;
 mod locks;
 mod model;
 mod permissions;

@@ -17,6 +17,7 @@ use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{AncestorPath, ascend, parse};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::entry;
+use crate::engine::namespace::versions::identity;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{children, format, inodes, pending};
 
@@ -168,7 +169,9 @@ pub(crate) fn link(
             replace_file(txn, existing, path, write)?;
             txn.overwrite_target_gone = write.pending.replaces && txn.versions.has_kept;
         }
-        None if !write.pending.expected_digest.is_empty() => {
+        None if !write.pending.expected_digest.is_empty()
+            || identity::edited_by(write).is_some() =>
+        {
             return Err(FsError::NotFound { path: path.to_owned() }.into());
         }
         None => {
@@ -199,8 +202,7 @@ pub(crate) fn check_expected(
     Err(FsError::FileChanged { path: path.to_owned() })
 }
 
-/// Unlinks the file that the new one replaces. If that is an S3 version, a write that has expected its digest is an
-/// edit. It keeps the identity under which mounts follow and lock the file.
+/// Unlinks the file that the new one replaces.
 fn replace_file(
     txn: &mut Transaction<'_>,
     existing: InodeId,
@@ -216,12 +218,16 @@ fn replace_file(
     }
     check_expected(path, file, &write.expected_digest)?;
     object::check_file(object::conditions_of(write), path, Some(file))?;
-    let first = if file.first_inode_id == 0 { existing.0 } else { file.first_inode_id };
-    let (cuts, was_version) = (file.cuts.saturating_add(1), record.version.is_some());
+    let edited = match identity::edited_by(new) {
+        Some(id) if id != existing => {
+            return Err(FsError::FileChanged { path: path.to_owned() }.into());
+        }
+        id => id.map(|_| record.clone()),
+    };
     txn.count_unlinked(&record)?;
     txn.discard(existing, record)?;
-    if !write.expected_digest.is_empty() && (was_version || txn.versions.has_kept) {
-        (new.file.first_inode_id, new.file.cuts) = (first, cuts);
+    if let Some(edited) = edited.filter(|it| it.version.is_some() || txn.versions.has_kept) {
+        identity::inherit(txn, new, existing, &edited)?;
     }
     Ok(())
 }

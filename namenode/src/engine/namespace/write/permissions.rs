@@ -64,6 +64,11 @@ pub(crate) fn requested(
     access.keeps_replaced = keeps_replaced;
     access.source_mode = source_mode(txn, &access)?;
     access.parent_umask = None;
+    if !txn.follows(Rules::SafeDefaults) {
+        access.edited_inode_id = 0;
+    } else if access.edited_inode_id != 0 {
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+    }
     let readers = access.source.take().map(|source| readers_at(&txn.set, &source));
     access.readers = readers.transpose()?.map(Box::new);
     if let Some(upload) = upload {
