@@ -9,6 +9,7 @@ pub(super) mod filter;
 mod hdfs;
 mod list_file;
 mod merge;
+mod new_directories;
 mod plan;
 mod rules;
 mod selection;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use doldam_client::{BandwidthLimit, FsPath};
+use futures::TryStreamExt;
 
 use crate::args::{ParallelArgs, WriteArgs, local_path};
 use crate::error::{CommandError, CommandResult};
@@ -239,7 +241,8 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     }
     let applier = Rc::new(Applier::new(session, &settings, source, target, &args));
     if existing.is_none() && !args.dry_run {
-        applier.create_directory("", None).await?;
+        let permissions = applier.source.new_directory_permissions("", None).await?;
+        applier.target.create_directory("", permissions).await?;
     }
     let merge = Merge::new(entries, existing.unwrap_or(Side::Nothing), Rc::clone(&filter));
     let counts = Arc::new(Counts::default());
@@ -254,7 +257,9 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
         open.enter("").await?;
     }
     let plan = Plan::new(Rc::clone(&applier), merge, open, &args, &counts);
-    let jobs = plan.into_jobs(session.progress.clone());
+    let progress = session.progress.clone();
+    let jobs = new_directories::create(Rc::clone(&applier), plan.into_stream(), &args)
+        .inspect_ok(|step| step.announce(&progress, args.dry_run));
     let slots = slots(&applier, &args, settings.parallel);
     let messages = session.messages.clone();
     let tells = session.output.is_json() || args.dry_run || session.global.verbose > 0;

@@ -14,7 +14,7 @@ use super::traversal::{Position, Walk};
 use crate::error::CommandError;
 
 /// How many entries ahead of the files the directories are created.
-const LOOK_AHEAD: usize = 128;
+pub(crate) const LOOK_AHEAD: usize = 128;
 
 /// Creates the directories of one source at a time.
 #[derive(Default)]
@@ -38,17 +38,15 @@ impl Ahead {
         permissions: impl Fn(&E) -> Option<Permissions> + Send + 'static,
     ) -> Walk<E> {
         self.is_allowed.store(false, Ordering::Relaxed);
-        let mut creations = Creations {
-            client: client.clone(),
-            root: root.clone(),
-            is_allowed: Arc::clone(&self.is_allowed),
-            ancestors: Vec::new(),
-        };
+        let mut creations = Creations::new(client, root);
+        let is_allowed = Arc::clone(&self.is_allowed);
         let create = move |found: Result<(Position, E), CommandError>| {
             let directory =
                 found.as_ref().ok().filter(|(at, _)| at.is_dir && !at.relative.is_empty());
-            let creating =
-                directory.map(|(at, entry)| creations.create(&at.relative, permissions(entry)));
+            let creating = directory.map(|(at, entry)| {
+                let is_allowed = is_allowed.load(Ordering::Relaxed);
+                creations.create(&at.relative, permissions(entry).filter(|_| is_allowed))
+            });
             async move {
                 let Some(creating) = creating else { return Some(found) };
                 (!creating.await).then_some(found)
@@ -59,15 +57,14 @@ impl Ahead {
 }
 
 /// Resolves to whether a directory was created.
-type Creation = Shared<BoxFuture<'static, bool>>;
+pub(crate) type Creation = Shared<BoxFuture<'static, bool>>;
 
 /// The creations of the directories on the current path of a walk.
 ///
 /// A request also creates missing parents, with the same permissions. So it waits for the parents that need others.
-struct Creations {
+pub(crate) struct Creations {
     client: Client,
     root: FsPath,
-    is_allowed: Arc<AtomicBool>,
     ancestors: Vec<Ancestor>,
 }
 
@@ -78,14 +75,16 @@ struct Ancestor {
 }
 
 impl Creations {
-    /// Starts creating the next directory of the walk.
-    fn create(&mut self, relative: &str, permissions: Option<Permissions>) -> Creation {
+    pub(crate) fn new(client: &Client, root: &FsPath) -> Self {
+        Self { client: client.clone(), root: root.clone(), ancestors: Vec::new() }
+    }
+
+    /// Starts creating the next directory of the walk. Without `permissions`, neither it nor its subtree is created.
+    pub(crate) fn create(&mut self, relative: &str, permissions: Option<Permissions>) -> Creation {
         self.ancestors.retain(|ancestor| Path::new(relative).starts_with(&ancestor.relative));
         let creation = match self.root.join(relative).ok().zip(permissions) {
-            Some((target, permissions)) if self.is_allowed.load(Ordering::Relaxed) => {
-                self.start(target, permissions).shared()
-            }
-            _ => ready(false).boxed().shared(),
+            Some((target, permissions)) => self.start(target, permissions).shared(),
+            None => ready(false).boxed().shared(),
         };
         let relative = relative.into();
         self.ancestors.push(Ancestor { relative, permissions, creation: creation.clone() });

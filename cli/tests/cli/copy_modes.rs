@@ -105,7 +105,9 @@ fn directories_that_are_created_concurrently_get_their_own_modes() {
     }
     cluster.line("put tree /tree").ok();
     cluster.line("cp -r /tree /copy").ok();
-    for tree in ["/tree", "/copy"] {
+    cluster.line("sync tree :/synced").ok();
+    cluster.line("mirror /tree /mirrored").ok();
+    for tree in ["/tree", "/copy", "/synced", "/mirrored"] {
         assert_eq!(stat(&cluster, "%a", &format!("{tree}/*")), ["700"; 150].join(" "));
         assert_eq!(stat(&cluster, "%a", &format!("{tree}/*/open")), ["755"; 150].join(" "));
     }

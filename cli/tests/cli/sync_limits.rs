@@ -98,3 +98,15 @@ fn a_skipped_line_that_may_be_an_entry_is_reported() {
         .says(&["line 2: skipped \";*\" as a comment;"]);
     assert_eq!(found(&cluster), "#a ;c ");
 }
+
+#[test]
+fn a_directory_that_cannot_be_created_is_one_failure_and_hides_only_its_subtree() {
+    let cluster = with_files("s/a/.snapshot/deep/x s/a/.snapshot/y s/a/.snapshots/kept s/b/z");
+    for options in ["", "--delete "] {
+        let synced = cluster.line(&format!("sync {options}s :/t")).expect(4);
+        let synced = synced.says(&["cannot create the directory /t/a/.snapshot:"]);
+        assert!(synced.text().contains(", 1 file failed;"), "{}", synced.text());
+        assert_eq!(found(&cluster), "a a/.snapshots a/.snapshots/kept b b/z ");
+        cluster.line("rm -r --skip-trash /t").ok();
+    }
+}

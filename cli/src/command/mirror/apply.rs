@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 pub(super) use self::content::tidy_staging;
 pub(super) use self::lost::lost_copies;
@@ -80,6 +80,8 @@ struct Parent {
     row: Row,
     /// Whether it needs more than its modification time.
     needs_edits: bool,
+    /// Set once it exists. A new directory may be left to the first job in it.
+    created: OnceCell<()>,
     above: Option<Rc<Self>>,
 }
 
@@ -136,10 +138,13 @@ impl<'a, S: Site> Update<'a, S> {
         stream::iter(last.take()).map(Ok).try_for_each_concurrent(self.parallel, remove).await
     }
 
-    /// Creates the directory of `row` or sets its gate, and starts to list it.
+    /// Creates the directory of `row` or sets its gate, and starts to list it. If the walk moves nothing, it does not
+    /// wait for a directory whose path is free.
     async fn enter(&self, open: &mut Open<'a, S>, row: Row) -> Outcome {
         let wanted = row.wanted.as_ref().expect("the walk enters only wanted directories");
         let mut needs_edits = false;
+        let is_left_to_jobs =
+            row.current.is_none() && self.mode != Mode::Undo && self.renames.moves.is_empty();
         if row.current.as_ref().is_some_and(Node::is_dir) {
             let current = self.checked(&row).await?.attributes;
             needs_edits = !matches!(current.edits(&wanted.attributes)[..], [] | [Edit::Time(_)]);
@@ -149,10 +154,24 @@ impl<'a, S: Site> Update<'a, S> {
             }
         } else {
             self.check(&row)?;
-            Box::pin(self.renew(&row, wanted)).await?;
+            if !is_left_to_jobs {
+                Box::pin(self.renew(&row, wanted)).await?;
+            }
         }
+        let created = OnceCell::new_with((!is_left_to_jobs).then_some(()));
         let above = open.last().map(|directory| Rc::clone(&directory.1));
-        open.push((self.trees.below(&row), Rc::new(Parent { row, needs_edits, above })));
+        open.push((self.trees.below(&row), Rc::new(Parent { row, needs_edits, created, above })));
+        Ok(())
+    }
+
+    /// Creates `directory` and its ancestors, where the walk has left that to the jobs.
+    async fn create_missing(&self, directory: &Parent) -> Outcome {
+        let way = std::iter::successors(Some(directory), |it| it.above.as_deref());
+        let missing: Vec<_> = way.take_while(|it| !it.created.initialized()).collect();
+        for Parent { row, created, .. } in missing.into_iter().rev() {
+            let wanted = row.wanted.as_ref().expect("the walk enters only wanted directories");
+            created.get_or_try_init(|| Box::pin(self.renew(row, wanted))).await?;
+        }
         Ok(())
     }
 
@@ -175,6 +194,7 @@ impl<'a, S: Site> Update<'a, S> {
     }
 
     async fn run(&self, job: Job) -> Outcome {
+        self.create_missing(&job.parent).await?;
         if let Some(mut row) = job.row {
             if row.wanted.as_ref().is_some_and(|wanted| !wanted.is_dir()) {
                 Box::pin(self.fetch(&mut row)).await?;
@@ -183,7 +203,7 @@ impl<'a, S: Site> Update<'a, S> {
             Box::pin(self.update(&row)).await?;
         }
         let mut finished = Rc::into_inner(job.parent);
-        while let Some(Parent { row, needs_edits, above }) = finished {
+        while let Some(Parent { row, needs_edits, above, .. }) = finished {
             let wanted = row.wanted.as_ref().expect("the walk enters only wanted directories");
             if needs_edits {
                 self.set_attributes(&row.path, &self.checked(&row).await?, wanted).await?;

@@ -272,16 +272,6 @@ impl Applier {
         Ok((bytes, saved_bytes))
     }
 
-    /// Creates the target directory at `relative` unless it exists. `listed` is its source, if the walk returned it.
-    pub(super) async fn create_directory(
-        &self,
-        relative: &str,
-        listed: Option<&Entry>,
-    ) -> Result<(), CommandError> {
-        let permissions = self.source.new_directory_permissions(relative, listed).await?;
-        self.target.create_directory(relative, permissions).await
-    }
-
     /// Creates the target directory at `relative` if necessary, and gives its owner full access so that it can be
     /// filled. Returns its source.
     pub(super) async fn open_directory(&self, relative: &str) -> Result<Entry, CommandError> {

@@ -6,6 +6,7 @@ use doldam_client::{FileDigest, Permissions, SourceAttributes};
 use serde::Serialize;
 
 use super::hdfs::Origin;
+use crate::output::progress::Progress;
 use crate::output::size::human_bytes;
 use crate::transfer::Job;
 use crate::transfer::preserve::{DirectoryGuard, PreservedAttributes};
@@ -122,6 +123,16 @@ pub(super) enum Change {
 pub(super) struct Step {
     pub(super) change: Change,
     pub(super) inside: Option<DirectoryGuard>,
+}
+
+impl Step {
+    pub(super) fn announce(&self, progress: &Progress, dry_run: bool) {
+        match &self.change {
+            Change::Copy { source, .. } if !source.is_dir() => progress.expect_file(source.bytes),
+            Change::Deleted(_) if !dry_run => progress.path_changed(),
+            Change::Copy { .. } | Change::Deleted(_) => {}
+        }
+    }
 }
 
 impl Job for Step {

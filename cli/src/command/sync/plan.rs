@@ -1,20 +1,20 @@
-//! Decides how a sync handles each difference between the source and the target. The planner creates directories and
-//! deletes entries itself during the walk, and emits a job for each file to copy.
+//! Decides how a sync handles each difference between the source and the target. The planner deletes entries itself
+//! during the walk, and emits each missing directory and each file to copy.
 
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures::stream::{self, Stream};
+use futures::stream::{self, Stream, StreamExt};
 
 use super::applier::Applier;
 use super::change::{Change, Entry, Kind, Step};
 use super::directories::{Directories, descent};
 use super::merge::{Merge, Place, ReadFailure};
+use super::new_directories::Planned;
 use super::{Counts, SyncArgs};
 use crate::error::CommandError;
-use crate::output::progress::Progress;
 
 /// The planner's state during a sync.
 #[expect(clippy::struct_excessive_bools, reason = "each is independent of the others")]
@@ -31,8 +31,10 @@ pub(super) struct Plan {
     preserve: bool,
     /// The directories whose attributes are preserved. `None` without `--preserve`, and in a dry run.
     directories: Option<Directories>,
-    /// Without `--preserve`: the directory that the walk was last in. It exists in the target.
+    /// Without `--preserve`: the directory that the walk was last in. It is in the target, or was emitted.
     present: String,
+    /// The directories to emit before the next change.
+    missing: Vec<Planned>,
     counts: Arc<Counts>,
     /// The directories on the current path that are to be deleted once they are empty, outermost first.
     doomed: Vec<PendingDeletion>,
@@ -71,31 +73,29 @@ impl Plan {
             preserve: args.preserve,
             directories,
             present: String::new(),
+            missing: Vec::new(),
             counts: Arc::clone(counts),
             doomed: Vec::new(),
             waiting: Vec::new(),
         }
     }
 
-    /// Returns the changes in order, and records each in `progress`.
-    pub(super) fn into_jobs(
-        self,
-        progress: Progress,
-    ) -> impl Stream<Item = Result<Step, CommandError>> {
-        stream::unfold((self, progress), async |(mut plan, progress)| {
-            let item = plan.next().await?;
-            match &item {
-                Ok(Change::Copy { source, .. }) if !source.is_dir() => {
-                    progress.expect_file(source.bytes);
-                }
-                Ok(Change::Deleted(_)) if !plan.dry_run => progress.path_changed(),
-                Ok(_) | Err(_) => {}
+    /// Returns the missing directories and the changes, in order.
+    pub(super) fn into_stream(self) -> impl Stream<Item = Result<Planned, CommandError>> {
+        let plans = stream::unfold(self, async |mut plan| {
+            let next = plan.next().await;
+            if next.is_none() && plan.missing.is_empty() {
+                return None;
             }
             let inside = plan.directories.as_ref().and_then(Directories::guard);
-            Some((item.map(|change| Step { change, inside }), (plan, progress)))
-        })
+            let step = |change| Planned::Step(Box::new(Step { change, inside }));
+            let missing = std::mem::take(&mut plan.missing).into_iter().map(Ok);
+            Some((stream::iter(missing.chain(next.map(|next| next.map(step)))), plan))
+        });
+        plans.flatten()
     }
 
+    /// Returns `None` at the end, or if it has only found missing directories.
     async fn next(&mut self) -> Next {
         loop {
             let is_new = self.waiting.is_empty();
@@ -135,7 +135,7 @@ impl Plan {
             } else {
                 self.decide(place?).await
             };
-            if next.is_some() {
+            if next.is_some() || !self.missing.is_empty() {
                 return next;
             }
         }
@@ -205,8 +205,8 @@ impl Plan {
         }
     }
 
-    /// Creates the target directory that `source` needs, and with `--preserve` makes it writable. Its ancestors may be
-    /// missing too: one that the filter excludes is created only for the first included entry in it.
+    /// Notes the target directory that `source` needs, or with `--preserve` creates it and makes it writable. Its
+    /// ancestors may be missing too: one that the filter excludes is created only for the first included entry in it.
     async fn enter(&mut self, source: &Entry) -> Result<(), CommandError> {
         let needed = directory_of(source);
         if let Some(directories) = &mut self.directories {
@@ -215,7 +215,9 @@ impl Plan {
         for directory in descent(needed) {
             if !self.dry_run && !Path::new(&self.present).starts_with(directory) {
                 let listed = (directory == source.relative).then_some(source);
-                self.applier.create_directory(directory, listed).await?;
+                let permissions =
+                    self.applier.source.new_directory_permissions(directory, listed).await?;
+                self.missing.push(Planned::Directory(directory.to_owned(), permissions));
                 directory.clone_into(&mut self.present);
             }
         }

@@ -76,7 +76,7 @@ impl<S: Site> Update<'_, S> {
 
     pub(super) async fn copy_whole(&self, row: &Row, wanted: &Node) -> Outcome {
         let slot = match &wanted.content {
-            Content::Directory => format!("{STAGING}/directory"),
+            Content::Directory => format!("{STAGING}/directory-{}", wanted.inode),
             Content::Link(_) => format!("{STAGING}/link-{}", wanted.inode),
             Content::File { .. } => format!("{STAGING}/{COPY}{}", wanted.inode),
         };
