@@ -100,7 +100,9 @@ pub(super) fn check_walk(
     let Some(record) = inodes::get(tables, id)?.filter(|_| !caller.superuser) else {
         return Ok(());
     };
-    let entry = moment::strictest(tables, caller, Entry { id, record }, &|| path.to_owned())?;
+    let entry = moment::strictest(tables, caller, Entry { id, record: record.into() }, &|| {
+        path.to_owned()
+    })?;
     let way = ResolvedPath { above: None, depth: 0, entry: Some(entry), parent_exists: true };
     // Only the error needs the path, which a moved ancestor may have made too long.
     let target = Target {

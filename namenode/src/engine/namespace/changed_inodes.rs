@@ -4,6 +4,7 @@
 //! Decoding them takes longer than most of those steps, so the steps share them.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use doldam_proto::id::InodeId;
@@ -13,13 +14,12 @@ use super::transaction::Transaction;
 use crate::engine::records::inodes;
 use crate::engine::tables::{Change, StoreError, Table};
 
-/// The records are boxed, because the allocator is much slower for a vector of them than for single ones.
 pub(crate) struct ChangedInode {
     pub(super) id: InodeId,
     /// `None` if the command created the inode.
-    pub(super) before: Option<Box<InodeRecord>>,
+    pub(super) before: Option<Arc<InodeRecord>>,
     /// `None` if the command removed the inode. Whoever modifies it must call [`store`](Self::store).
-    pub(super) after: Option<Box<InodeRecord>>,
+    pub(super) after: Option<Arc<InodeRecord>>,
     /// The value of `after` in the write set.
     encoded: Option<Bytes>,
 }
@@ -46,15 +46,15 @@ impl ChangedInodes {
         for (index, (key, change)) in changes.enumerate() {
             let id = inodes::id_of(key)?;
             if self.0.get(index).is_none_or(|known| known.id != id) {
-                let before = if txn.is_new(id) { None } else { inodes::get(txn.set.base(), id)? };
-                let before = before.map(Box::new);
+                let before =
+                    if txn.is_new(id) { None } else { inodes::get_shared(txn.set.base(), id)? };
                 self.0.insert(index, ChangedInode { id, before, after: None, encoded: None });
             }
             let known = &mut self.0[index];
             if known.encoded.as_ref() != change.value() {
                 known.encoded = change.value().cloned();
-                let after = known.encoded.clone().map(inodes::decode_value).transpose()?;
-                known.after = after.map(Box::new);
+                known.after =
+                    change.value().map(|value| inodes::decode_shared(id, value)).transpose()?;
             }
         }
         Ok(&mut self.0)

@@ -189,14 +189,14 @@ impl<'a> Transaction<'a> {
             ..InodeRecord::default()
         };
         let Some(caller) = self.caller else { return Ok(record) };
-        let parent = inodes::require(&self.set, parent)?;
+        let parent = inodes::require_shared(&self.set, parent)?;
         let inherited = if parent.acl.is_empty() {
             None
         } else {
             let mode = permissions.bits() | permissions.masked_bits();
             acl::acl_of(&parent)?.inherited(mode, record.file.is_none())
         };
-        let mut group = parent.group;
+        let mut group = parent.group.clone();
         if group.is_empty() {
             group = caller.groups.first().cloned().unwrap_or_default();
         }
@@ -304,9 +304,9 @@ impl<'a> Transaction<'a> {
 
     /// Updates a directory's modification time after its entries changed.
     pub(super) fn touch_directory(&mut self, id: InodeId) -> Result<(), NamespaceError> {
-        let mut record = inodes::require(&self.set, id)?;
+        let record = inodes::require_shared(&self.set, id)?;
         if record.modified_ms != self.time_ms {
-            record.modified_ms = self.time_ms;
+            let record = InodeRecord { modified_ms: self.time_ms, ..InodeRecord::clone(&record) };
             inodes::put(&mut self.set, id, &record);
         }
         Ok(())

@@ -3,8 +3,12 @@
 //! Key: inode id (8 bytes). Value: `InodeRecord`. Except for the root directory, a `parent_id` of 0 marks an unlinked
 //! inode that awaits garbage collection.
 
-use std::ops::Bound;
+mod decoded;
 
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::InodeRecord;
 use prost::Message;
@@ -15,7 +19,33 @@ use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 /// Returns the record of the inode `id`, if it exists.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<Option<InodeRecord>, StoreError> {
     let value = tables.get(Table::Inodes, &id.0.to_be_bytes())?;
-    value.map(|value| decode(Table::Inodes, value)).transpose()
+    value.map(|value| decode_of(id, &value)).transpose()
+}
+
+/// Like [`get`], and faster for a record that is read often and not changed.
+pub(crate) fn get_shared(
+    tables: &dyn Tables,
+    id: InodeId,
+) -> Result<Option<Arc<InodeRecord>>, StoreError> {
+    let value = tables.get(Table::Inodes, &id.0.to_be_bytes())?;
+    value.map(|value| decode_shared(id, &value)).transpose()
+}
+
+/// Decodes the `value` of the inode `id`, which is likely to be read again.
+pub(crate) fn decode_shared(id: InodeId, value: &Bytes) -> Result<Arc<InodeRecord>, StoreError> {
+    if let Some(known) = decoded::find(id, value) {
+        return Ok(known);
+    }
+    let record = Arc::new(decode(Table::Inodes, value)?);
+    decoded::remember(id, value, &record);
+    Ok(record)
+}
+
+fn decode_of(id: InodeId, value: &[u8]) -> Result<InodeRecord, StoreError> {
+    match decoded::find(id, value) {
+        Some(record) => Ok(InodeRecord::clone(&record)),
+        None => decode(Table::Inodes, value),
+    }
 }
 
 /// Returns the record of the inode `id`, if it exists once `changes` are applied to `tables`.
@@ -25,7 +55,7 @@ pub(crate) fn get_after(
     id: InodeId,
 ) -> Result<Option<InodeRecord>, StoreError> {
     match changes.get(Table::Inodes, &id.0.to_be_bytes()) {
-        Some(change) => change.value().cloned().map(decode_value).transpose(),
+        Some(change) => change.value().map(|value| decode_of(id, value)).transpose(),
         None => get(tables, id),
     }
 }
@@ -33,6 +63,14 @@ pub(crate) fn get_after(
 /// Returns an inode that must exist because another record refers to it. Its absence is reported as damage.
 pub(crate) fn require(tables: &dyn Tables, id: InodeId) -> Result<InodeRecord, StoreError> {
     get(tables, id)?.ok_or_else(|| missing(id))
+}
+
+/// Like [`require`], with [`get_shared`].
+pub(crate) fn require_shared(
+    tables: &dyn Tables,
+    id: InodeId,
+) -> Result<Arc<InodeRecord>, StoreError> {
+    get_shared(tables, id)?.ok_or_else(|| missing(id))
 }
 
 /// Returns several inodes that must exist, in the order of `ids`.
@@ -84,7 +122,7 @@ pub(crate) fn id_of(bytes: &[u8]) -> Result<InodeId, StoreError> {
 }
 
 /// Decodes a stored inode record.
-pub(crate) fn decode_value(value: bytes::Bytes) -> Result<InodeRecord, StoreError> {
+pub(crate) fn decode_value(value: Bytes) -> Result<InodeRecord, StoreError> {
     decode(Table::Inodes, value)
 }
 

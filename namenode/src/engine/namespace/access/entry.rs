@@ -1,5 +1,7 @@
 //! Resolves a path for a permission check, and tests the permissions and the ACL of one inode.
 
+use std::sync::Arc;
+
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
@@ -18,7 +20,7 @@ use crate::engine::tables::{StoreError, Tables};
 /// An inode found while resolving a path.
 pub(super) struct Entry {
     pub(super) id: InodeId,
-    pub(super) record: InodeRecord,
+    pub(super) record: Arc<InodeRecord>,
 }
 
 /// The result of resolving a path as far as it exists.
@@ -150,7 +152,7 @@ pub(super) fn allows(record: &InodeRecord, caller: &Caller, wanted: &[Access]) -
 
 impl Entry {
     pub(super) fn read(tables: &dyn Tables, id: InodeId) -> Result<Self, StoreError> {
-        Ok(Self { id, record: inodes::require(tables, id)? })
+        Ok(Self { id, record: inodes::require_shared(tables, id)? })
     }
 
     pub(super) fn is_directory(&self) -> bool {

@@ -29,7 +29,7 @@ pub(super) fn follow(
     let plain = parse(&format!("{}/{below}", path_prefix(path, depth - 2)))?;
     let today = ResolvedPath::follow(present(view), caller, &plain)?.entry;
     let Some(record) = inodes::get(view, ROOT_INODE)? else { return Ok(None) };
-    let mut at = Entry { id: ROOT_INODE, record };
+    let mut at = Entry { id: ROOT_INODE, record: record.into() };
     for (depth, name) in plain.components().enumerate() {
         if !at.is_directory() {
             return Ok(None);
@@ -111,7 +111,7 @@ fn states(
         && let Some(record) = inodes::get(tables, id)?
     {
         way.pass(id)?;
-        let above = Entry { id, record };
+        let above = Entry { id, record: record.into() };
         above.check(caller, Access::Enter, || format!("the directory that now has {}", path()))?;
         at = last_parent(tables, &above)?;
     }

@@ -164,7 +164,7 @@ impl Tree {
     ) -> Result<(), NamespaceError> {
         let Target { tables, caller, .. } = *target;
         let Some(record) = inodes::get(tables, id)? else { return Ok(()) };
-        let directory = Entry { id, record };
+        let directory = Entry { id, record: record.into() };
         let is_own = directory.is_owned_by(caller);
         let is_empty = is_empty(tables, id)?;
         // On a secured cluster, the result must not reveal whether a private directory is empty. HDFS does.
@@ -198,7 +198,7 @@ impl Tree {
             else {
                 continue;
             };
-            let entry = Entry { id: child, record };
+            let entry = Entry { id: child, record: record.into() };
             if is_guarded && !entry.is_owned_by(caller) {
                 return Err(entry.refused(caller, Access::Remove, target.path_of(&entry)));
             }

@@ -86,11 +86,11 @@ pub(super) fn follow(
     let mut gate = newest_gate(tables, at)?;
     gate.extend_from_slice(&at.gate);
     for access in gate.iter().filter(|_| !is_off(Safeguard::CheckVersionGate)) {
-        above.record = directory(access);
+        above.record = directory(access).into();
         above.check(caller, Access::Enter, || format!("a former directory of {path}"))?;
     }
     let depth = path.components().count() - 1;
-    let entry = Some(Entry { id, record });
+    let entry = Some(Entry { id, record: record.into() });
     Ok(ResolvedPath { above: Some(above), depth, entry, parent_exists: true })
 }
 

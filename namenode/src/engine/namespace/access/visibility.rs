@@ -72,7 +72,7 @@ impl<'a> Viewer<'a> {
         record: &InodeRecord,
     ) -> Result<Self, StoreError> {
         let Some(caller) = self.caller.filter(|_| tables.is_moment()) else { return Ok(self) };
-        let then = Entry { id, record: record.clone() };
+        let then = Entry { id, record: record.clone().into() };
         let is_shut_out = match moment::strictest(tables, caller, then, &String::new) {
             Ok(entry) => !allows(&entry.record, caller, &[Access::Read]),
             Err(NamespaceError::Refused(_)) => true,

@@ -4,6 +4,8 @@
 //! Deleting a tree writes one row. Garbage collection then unlinks its entries, which inherit that row's stamp and
 //! user.
 
+use std::sync::Arc;
+
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::wire::{Ending, InodeRecord, PastAccess, PastCause, PastRecord, Stamps};
 use doldam_runtime::planted::{Safeguard, is_off};
@@ -71,12 +73,12 @@ pub(in crate::engine::namespace) fn end_walk(
 struct Change<'c, 't> {
     txn: &'c mut Transaction<'t>,
     id: InodeId,
-    after: &'c mut InodeRecord,
+    after: &'c mut Arc<InodeRecord>,
 }
 
 impl Change<'_, '_> {
     fn stamps(&mut self) -> &mut Stamps {
-        self.after.stamps.get_or_insert_default()
+        Arc::make_mut(self.after).stamps.get_or_insert_default()
     }
 
     fn user(&self) -> &str {
@@ -96,7 +98,7 @@ impl Change<'_, '_> {
     }
 
     fn note_birth(&mut self) -> Result<(), StoreError> {
-        self.after.stamps = Some(Stamps { born: clock::stamp(self.txn)?, ..Stamps::default() });
+        *self.stamps() = Stamps { born: clock::stamp(self.txn)?, ..Stamps::default() };
         self.note_name()
     }
 
@@ -113,7 +115,7 @@ impl Change<'_, '_> {
 
     /// Handles an inode that had a name. Returns whether its stamps have changed.
     fn note_from(&mut self, before: &InodeRecord) -> Result<bool, StoreError> {
-        let after = &*self.after;
+        let after = &**self.after;
         if (before.parent_id, &before.name) != (after.parent_id, &after.name) {
             self.note_departure(before)?;
         } else if before.file.is_none() && !has_same_access(before, after) {
