@@ -28,6 +28,7 @@ mod replay;
 mod runner;
 mod salvage;
 mod snapshot;
+mod spares;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -52,6 +52,12 @@ pub(super) struct Output {
     pub(super) round: Option<(u64, u64)>,
 }
 
+/// Returns the Raft term and the round number in the `context` of a heartbeat, if it has any.
+pub(super) fn round_of(context: &[u8]) -> Option<(u64, u64)> {
+    let ([term, round], []) = context.as_chunks() else { return None };
+    Some((u64::from_le_bytes(*term), u64::from_le_bytes(*round)))
+}
+
 struct Storage {
     log: Log,
     membership: Membership,
@@ -325,10 +331,8 @@ impl Consensus {
             held.append(&mut immediate);
         }
         output.messages.extend(immediate.into_iter().filter_map(wire_message));
-        if let Some(read) = ready.read_states().last()
-            && let ([term, round], []) = read.request_ctx.as_chunks::<8>()
-        {
-            output.round = Some((u64::from_le_bytes(*term), u64::from_le_bytes(*round)));
+        if let Some(read) = ready.read_states().last() {
+            output.round = round_of(&read.request_ctx);
         }
         let committed = ready.take_committed_entries();
         self.hold(ready.number(), held);

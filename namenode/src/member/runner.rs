@@ -35,6 +35,7 @@ use super::consensus::{Consensus, ELECTION_TICKS, Finding, HEARTBEAT_TICKS};
 use super::link::Linker;
 use super::peers::Peers;
 use super::probe::{self, Event};
+use super::spares::Spares;
 use super::{INPUTS_MAX, Input, Member};
 use crate::config::NamenodeConfig;
 use crate::directory::StartError;
@@ -72,6 +73,7 @@ struct Runner {
     consensus: Consensus,
     linker: Linker,
     peers: Peers,
+    spares: Spares,
     checkpoints: Checkpoints,
     requests: Requests,
     health: Health,
@@ -147,7 +149,8 @@ impl Runner {
             inline::pause().await;
             if !has_more {
                 let gathered_at = self.term.as_ref().and_then(|(term, _)| term.lingers_until());
-                let until = gathered_at.map_or(self.tick_at, |at| at.min(self.tick_at));
+                let timers = gathered_at.into_iter().chain(self.spares.held_until());
+                let until = timers.fold(self.tick_at, Uptime::min);
                 self.parts.wakeup.wait(until.saturating_sub(self.parts.seams.clock.now())).await;
             }
         }
@@ -172,6 +175,7 @@ impl Runner {
         }
         self.consensus.tick(self.parts.seams.random.as_ref(), is_behind);
         if self.ticks.is_multiple_of(2 * HEARTBEAT_TICKS) {
+            self.spares.race();
             self.announce();
         }
         true
@@ -204,6 +208,7 @@ impl Runner {
             return Some(Ending::Outdated);
         }
         for message in self.peers.receive(from, incarnation, batch, self.now) {
+            self.spares.note(self.consensus.membership(), from, &message);
             match self.consensus.receive(from, message) {
                 Some(Finding::NeedsSnapshot) => self.fetch_snapshot(from),
                 Some(Finding::LostEntries) => {
@@ -226,7 +231,7 @@ impl Runner {
             self.follow_membership();
         }
         self.note_votes(&output.messages);
-        self.peers.send(output.messages);
+        self.peers.send(self.spares.pass(self.consensus.membership(), output.messages, self.now));
         let committed = self.consensus.committed();
         if committed > std::mem::replace(&mut self.reported_commit, committed) {
             let term = || self.consensus.log().index().term(committed).unwrap_or(0);

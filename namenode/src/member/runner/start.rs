@@ -27,6 +27,7 @@ use crate::member::log::{HardState, Log, StoredLog};
 use crate::member::peers::Peers;
 use crate::member::probe::{self, Event};
 use crate::member::snapshot::blocking;
+use crate::member::spares::Spares;
 use crate::member::{INPUTS_MAX, Member, MemberIdentity};
 use crate::security::notice::Notifying;
 use crate::setup::Setup;
@@ -111,6 +112,19 @@ async fn start_journal(
     Ok(writer)
 }
 
+fn notifying_net(setup: &Setup, identity: &MemberIdentity) -> Notifying {
+    Notifying {
+        net: Arc::clone(&setup.seams.net),
+        plain: Arc::clone(&setup.role.security.seams.net),
+        history: GroupHistory {
+            cluster_id: identity.cluster.to_bytes(),
+            group_id: identity.group.to_bytes(),
+            addresses: vec![identity.address.clone()],
+            ..GroupHistory::default()
+        },
+    }
+}
+
 impl Runner {
     fn new(
         setup: &Setup,
@@ -129,19 +143,9 @@ impl Runner {
             inputs: sender,
             parts: parts.clone(),
         });
-        let net = Notifying {
-            net: Arc::clone(&setup.seams.net),
-            plain: Arc::clone(&setup.role.security.seams.net),
-            history: GroupHistory {
-                cluster_id: identity.cluster.to_bytes(),
-                group_id: identity.group.to_bytes(),
-                addresses: vec![identity.address.clone()],
-                ..GroupHistory::default()
-            },
-        };
         let linker = Linker {
             member: Arc::clone(&member),
-            net: Arc::new(net),
+            net: Arc::new(notifying_net(setup, identity)),
             tasks: parts.tasks.clone(),
             runtime: tokio::runtime::Handle::current(),
             timeout: LINK_TIMEOUT_MIN.max(3 * config.election_timeout()),
@@ -162,6 +166,7 @@ impl Runner {
             id: identity.id,
             checkpoints: Checkpoints::start(&setup.options, &parts, now)?,
             peers: Peers::new(linker.clone(), status, 2 * config.election_timeout()),
+            spares: Spares::new(identity.id),
             role: Arc::clone(&setup.role),
             metrics: setup.group_metrics.clone(),
             options: setup.options.clone(),
