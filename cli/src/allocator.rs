@@ -1,62 +1,76 @@
-//! Makes the buffers that one thread frees available to the others, so that a process stays within its memory budget.
-//!
-//! glibc gives each thread its own arena, and reuses freed memory only within that arena. So each arena could grow to
-//! the whole budget. See mallopt(3).
+//! Takes small objects from mimalloc, which is faster for them, and buffers from the system's allocator, which keeps
+//! less of their memory. See decision 73.
 
-use std::env;
-use std::ffi::c_int;
+#![expect(unsafe_code, reason = "no safe crate combines allocators by size, or wraps `mallopt`")]
 
-use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
+#[cfg(target_env = "gnu")]
+pub(crate) mod glibc;
 
-/// A parameter of `mallopt`, and the two names under which a user can set it in the environment.
-pub(crate) struct Setting {
-    parameter: c_int,
-    variable: &'static str,
-    tunable: &'static str,
-    value: usize,
+use std::alloc::{GlobalAlloc, Layout, System};
+
+use mimalloc::MiMalloc;
+
+const SMALL_BYTES_MAX: usize = 8 << 10;
+
+/// The global allocator of the binary.
+#[derive(Debug)]
+pub struct Allocator;
+
+/// Rust's runtime allocates before `main`, so this runs as a constructor, after mimalloc's own.
+#[cfg(target_os = "linux")]
+#[used]
+#[unsafe(link_section = ".init_array")]
+static PREPARE: extern "C" fn() = prepare;
+
+/// Keeps mimalloc from affecting the rest of the process.
+#[cfg(target_os = "linux")]
+extern "C" fn prepare() {
+    use mimalloc::sys;
+    // By default it maps 1 GiB, which counts towards `ulimit -d` and `ulimit -v`.
+    mimalloc::option_set(sys::mi_option_arena_eager_commit, 0);
+    mimalloc::option_set(sys::mi_option_arena_reserve, 32 << 10); // KiB
+    // It is built to ask for no huge pages, and so turns them off for direct I/O too. They affect only speed.
+    _ = rustix::thread::disable_transparent_huge_pages(false);
 }
 
-/// For a mount, whose buffers have many sizes.
-pub(crate) const ONE_ARENA: &[Setting] = &[Setting {
-    parameter: libc::M_ARENA_MAX,
-    variable: "MALLOC_ARENA_MAX",
-    tunable: "glibc.malloc.arena_max=",
-    value: 1,
-}];
-/// For servers that transfer files over HTTP. Buffers of a whole frame bypass the arenas, which the small allocations
-/// of concurrent requests still need. The second value is the one that glibc would derive from the first.
-pub(crate) const MAPPED_FRAMES: &[Setting] = &[
-    Setting {
-        parameter: libc::M_MMAP_THRESHOLD,
-        variable: "MALLOC_MMAP_THRESHOLD_",
-        tunable: "glibc.malloc.mmap_threshold=",
-        value: FRAME_PAYLOAD_BYTES,
-    },
-    Setting {
-        parameter: libc::M_TRIM_THRESHOLD,
-        variable: "MALLOC_TRIM_THRESHOLD_",
-        tunable: "glibc.malloc.trim_threshold=",
-        value: 2 * FRAME_PAYLOAD_BYTES,
-    },
-];
+/// Calls the allocator for `$bytes`, without dynamic dispatch.
+macro_rules! by_size {
+    ($bytes:expr, $($call:tt)+) => {
+        if $bytes <= SMALL_BYTES_MAX { MiMalloc.$($call)+ } else { System.$($call)+ }
+    };
+}
 
-impl Setting {
-    fn is_overridden(&self, variable: impl Fn(&str) -> String) -> bool {
-        variable(self.variable).parse::<usize>().is_ok_and(|value| value > 0)
-            || variable("GLIBC_TUNABLES").contains(self.tunable)
+// SAFETY: Callers pass a block's current layout, so each block goes back to the allocator that it came from. Their
+// other guarantees are those that both allocators need.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        unsafe { by_size!(layout.size(), alloc(layout)) }
     }
-}
 
-/// Applies those `settings` that the user has not chosen. Call it before any thread starts.
-pub(crate) fn configure(settings: &[Setting]) {
-    for setting in settings {
-        if !setting.is_overridden(|name| env::var(name).unwrap_or_default()) {
-            let value = c_int::try_from(setting.value).unwrap_or(c_int::MAX);
-            #[expect(unsafe_code, reason = "neither rustix nor nix wraps `mallopt`")]
-            // SAFETY: The call takes only integers, and no other thread is allocating.
-            unsafe {
-                libc::mallopt(setting.parameter, value);
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        unsafe { by_size!(layout.size(), alloc_zeroed(layout)) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { by_size!(layout.size(), dealloc(block, layout)) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        if (layout.size() <= SMALL_BYTES_MAX) == (bytes <= SMALL_BYTES_MAX) {
+            return unsafe { by_size!(bytes, realloc(block, layout, bytes)) };
+        }
+        // SAFETY: The caller guarantees that `bytes` is valid for this alignment. Both blocks have the copied length.
+        unsafe {
+            let moved = self.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(block, bytes.min(layout.size()));
+                self.dealloc(block, layout);
             }
+            moved
         }
     }
 }
@@ -66,17 +80,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_positive_number_or_a_tunable_overrides_a_setting() {
-        for (name, value, expected) in [
-            ("MALLOC_ARENA_MAX", "4", true),
-            ("MALLOC_ARENA_MAX", "", false),
-            ("MALLOC_ARENA_MAX", "0", false),
-            ("MALLOC_ARENA_MAX", "many", false),
-            ("GLIBC_TUNABLES", "glibc.malloc.check=1:glibc.malloc.arena_max=4", true),
-            ("GLIBC_TUNABLES", "glibc.malloc.check=1", false),
-        ] {
-            let variable = |asked: &str| if asked == name { value } else { "" }.to_owned();
-            assert_eq!(ONE_ARENA[0].is_overridden(variable), expected, "{name}={value}");
+    fn a_block_keeps_its_bytes_and_alignment_when_it_changes_allocators() {
+        let layout = |bytes| Layout::from_size_align(bytes, 256).unwrap();
+        let sizes = [100, SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1, 1 << 20, SMALL_BYTES_MAX, 7];
+        // SAFETY: Each call has the block's current layout, and only initialised bytes are read.
+        unsafe {
+            let mut block = Allocator.alloc(layout(sizes[0]));
+            for (fill, &[from, to]) in (1..).zip(sizes.array_windows()) {
+                block.write_bytes(fill, from);
+                block = Allocator.realloc(block, layout(from), to);
+                assert_eq!(block.addr() % 256, 0);
+                let kept = std::slice::from_raw_parts(block, from.min(to));
+                assert!(kept.iter().all(|byte| *byte == fill), "from {from} to {to} bytes");
+            }
+            Allocator.dealloc(block, layout(7));
         }
     }
 }

@@ -3,7 +3,6 @@
 //! Dependencies run one way. The [`parser`] depends on the [`command`]s, the commands depend on the other modules, and
 //! those depend on neither. Results go to standard output and all other messages to standard error ([`output`]).
 
-#[cfg(target_env = "gnu")]
 mod allocator;
 mod args;
 mod command;
@@ -29,6 +28,7 @@ use clap::CommandFactory;
 use doldam_runtime::descriptors;
 use doldam_runtime::telemetry::{LOG_VARIABLE, LogFormat, LogOptions};
 
+pub use self::allocator::Allocator;
 use self::args::GlobalArgs;
 use self::command::Command;
 use self::error::{CommandError, CommandResult};
@@ -84,10 +84,11 @@ pub fn main() -> std::process::ExitCode {
 
 #[cfg(target_env = "gnu")]
 fn configure_allocator(command: &Command) {
+    use allocator::glibc;
     match command {
-        Command::Mount(_) => allocator::configure(allocator::ONE_ARENA),
+        Command::Mount(_) => glibc::configure(glibc::ONE_ARENA),
         Command::Namenode(_) | Command::Web(_) | Command::S3(_) if command.is_server() => {
-            allocator::configure(allocator::MAPPED_FRAMES);
+            glibc::configure(glibc::MAPPED_FRAMES);
         }
         _ => {}
     }

@@ -37,6 +37,17 @@ fn a_local_cluster_prints_its_address_and_stops_on_ctrl_c() {
 }
 
 #[test]
+fn the_allocator_leaves_huge_pages_to_direct_io() {
+    let home = Home::new();
+    let server = Server::start(&home, &["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"]);
+    let has_huge_pages = |process: u32| {
+        let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+        status.contains("THP_enabled:\t1")
+    };
+    assert!(has_huge_pages(server.process.id()) || !has_huge_pages(std::process::id()));
+}
+
+#[test]
 fn separate_processes_make_a_cluster_too() {
     let home = Home::new();
     let listen = ["--listen", "127.0.0.1:0"];
