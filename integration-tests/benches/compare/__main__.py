@@ -2,7 +2,8 @@
 
     python3 integration-tests/benches/compare [MODE] [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
 
-MODE is an option such as --large-files. docs/development/benchmarking.md has the command for each.
+MODE is an option such as --large-files; the default is --production.
+docs/development/benchmarking.md has the command for each.
 
 The large-file, high-availability, failover and Hadoop modes take about ten minutes each, the security mode five, and
 the full comparison more than an hour. All print their figures as Markdown tables, and build any program that is not
@@ -392,7 +393,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
                 mode = "--high-availability" if name == "namespace" else "--large-files"
                 parser.error(f"--{name.replace('_', '-')} needs {mode}")
     if options.production != bool(options.kdc) and not options.from_json:
-        parser.error("--production and --kdc need each other")
+        parser.error("--production, the default mode, and --kdc need each other")
     if options.peers and not os.path.isdir(options.peers):
         parser.error(f"--peers: {options.peers} is not a directory")
     for name in ("doldam", "limits", "baseline", "http_load", "kdc"):
@@ -433,7 +434,8 @@ def arguments():
         prog="compare", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     modes = parser.add_mutually_exclusive_group()
-    modes.add_argument("--production", action="store_true", help="compare secured groups with Kerberos, as HDFS runs")
+    modes.add_argument("--production", action="store_true", help="compare secured groups with Kerberos (default)")
+    modes.add_argument("--full", action="store_true", help="run the full comparison of open clusters")
     modes.add_argument("--large-files", action="store_true", help="run the large-file mode")
     modes.add_argument("--small-files", action="store_true", help="compare small files with SeaweedFS")
     modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode")
@@ -446,7 +448,7 @@ def arguments():
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of the peers in this directory")
     parser.add_argument("--kdc", metavar="FILE", help="start and stop the KDC of --production with this script")
-    parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
+    parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 3; --full: 5)")
     parser.add_argument(
         "--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="use a file of this size (default: 1GiB)"
     )
@@ -506,6 +508,7 @@ def arguments():
     group.add_argument("--resume", action="store_true", help="skip the rounds that the file of --json already has")
     group.add_argument("--http-load", metavar="FILE", help="use this build of the example `http_load`")
     options = parser.parse_args()
+    options.production |= mode_name(options) == "compare" and not options.full
     check_mode(parser, options)
     if options.runs < 1:
         parser.error("--runs: at least 1")

@@ -33,13 +33,12 @@ HIDDEN_COLUMNS = {
 }
 
 COMMON_CONDITIONS = [
-    ", 24 GiB, ext4 without a journal, Linux 7.3.0-fc-v793",
-    ", 24 GiB, ext4 without a journal, Linux 6.18.44-fc-v5939",
-    "Figures are medians of 3 runs.",
-    "The benchmark made 3 runs.",
-    "The large file has 1,024 MiB.",
+    r", 24 GiB, ext4 without a journal, Linux (6\.18|7\.3)\S*\d",
+    "Figures are medians of 3 runs[.]",
+    "The benchmark made 3 runs[.]",
+    "The large file has 1,024 MiB[.]",
 ]
-"""The page states these once. Other conditions appear above their table."""
+"""Patterns for what the page states once. Other conditions appear above their table."""
 
 
 def _about(sentences: Iterable[str]) -> list[str]:
@@ -50,7 +49,7 @@ def _about(sentences: Iterable[str]) -> list[str]:
             uncached[found[1]] = max(uncached.get(found[1], 0), int(found[2]))
             continue
         for condition in COMMON_CONDITIONS:
-            sentence = sentence.replace(condition, "")
+            sentence = re.sub(condition, "", sentence)
         if sentence:
             kept.append(re.sub(r" \(commit [^)]*\)", "", sentence))
     return kept + [f"{name} read up to {share}% of an upload's source from disk." for name, share in uncached.items()]

@@ -16,8 +16,9 @@ from pathlib import Path
 from statistics import median
 
 sys.dont_write_bytecode = True
-sys.path += [str(Path(__file__).resolve().parents[2] / name) for name in ("hadoop", "python")]
+sys.path += [str(Path(__file__).resolve().parents[2] / name) for name in ("benches", "hadoop", "python")]
 
+import document  # type: ignore[import-not-found]  # noqa: E402
 import shapes  # noqa: E402
 from rows import ROWS, Case, Row  # noqa: E402
 from servers import BUCKET, Servers  # noqa: E402
@@ -59,7 +60,10 @@ def main() -> None:
     parser.add_argument("--files", type=int, default=10_000, help="The size of each input, in small files.")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--local", default="/dev/shm", metavar="DIR", help="Keep the local files here.")
+    parser.add_argument("--docs", metavar="FILE", help="Also write the table into this document.")
     options = parser.parse_args()
+    if options.docs:
+        document.check(options.docs, "interfaces")
     names = [name for name in ROWS if name != PUT and options.only.search(name)]
     seconds = defaultdict(list)
     for _, shape in itertools.product(range(options.runs), options.shapes):
@@ -68,10 +72,14 @@ def main() -> None:
         for name, took in measure(options, shape, [PUT, *names[:half], PUT, *names[half:], PUT]):
             seconds[name, shape].append(took)
     put = {shape: median(seconds[PUT, shape]) for shape in options.shapes}
-    print(f"| Time ÷ `put` | {' | '.join(put).title()} |\n|---|{'---:|' * len(put)}")
-    print(f"| `put` (s) | {' | '.join(f'{took:.2f}' for took in put.values())} |")
-    for name in names:
-        print(f"| {name} | {' | '.join(f'{median(seconds[name, it]) / put[it]:.2f}' for it in put)} |")
+    lines = [
+        f"| Time ÷ `put`, `--files {options.files}` | {' | '.join(put).title()} |\n|---|{'---:|' * len(put)}",
+        f"| `put` (s) | {' | '.join(f'{took:.2f}' for took in put.values())} |",
+        *(f"| {name} | {' | '.join(f'{median(seconds[name, it]) / put[it]:.2f}' for it in put)} |" for name in names),
+    ]
+    print(table := "\n".join(lines))
+    if options.docs:
+        document.renew(options.docs, "interfaces", table)
 
 
 if __name__ == "__main__":

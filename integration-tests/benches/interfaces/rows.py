@@ -77,13 +77,12 @@ def _concatenation(read: Callable[[Case], bytes]) -> Row:
     return row
 
 
-def _patterns(case: Case) -> list[str]:
-    """A pattern for each depth that has files."""
-    return [case.remote + "/*" * (depth - 1) + "/*.bin" for depth in sorted({len(it.parts) for it in case.files()})]
+def _pattern(tree: str) -> str:
+    return f"{tree}/**/*.bin"
 
 
 def _getmerge(case: Case) -> bytes:
-    case.servers.doldam("getmerge", *_patterns(case), case.local_target)
+    case.servers.doldam("getmerge", _pattern(case.remote), case.local_target)
     return case.local_target.read_bytes()
 
 
@@ -98,7 +97,7 @@ def _restore(from_snapshot: bool) -> Row:
         time.sleep(0.01)
         before = datetime.now(UTC).isoformat(timespec="milliseconds")
         time.sleep(0.01)
-        doldam("rm", "--skip-trash", *(case.target + it.removeprefix(case.remote) for it in _patterns(case)))
+        doldam("rm", "--skip-trash", _pattern(case.target))
         yield
         if from_snapshot:
             doldam("snapshot", "restore", case.target, "before")
@@ -193,7 +192,7 @@ ROWS: dict[str, Row] = {
     "`history restore`": _restore(from_snapshot=False),
     "First `sync`": _cli(lambda it: ["sync", it.local, f":{it.target}"]),
     "First `mirror`": _cli(lambda it: ["mirror", it.remote, it.target]),
-    "`cat` of a pattern": _concatenation(lambda it: it.servers.doldam("cat", *_patterns(it))),
+    "`cat` of a pattern": _concatenation(lambda it: it.servers.doldam("cat", _pattern(it.remote))),
     "`getmerge`": _concatenation(_getmerge),
     "Python: `put`": _transfer("python", lambda it: it.servers.python.put(str(it.local), it.target, True)),
     "Python: `get`": _transfer("python", lambda it: it.servers.python.get(it.remote, str(it.local_target), True), True),
