@@ -219,10 +219,14 @@ def make_apart(folder):
         subprocess.run(["chattr", "+T", folder], stderr=subprocess.DEVNULL, check=False)
 
 
-def description(work):
-    """This machine in one line."""
+def processor() -> str:
+    """The number of cores, and their model."""
     with open("/proc/cpuinfo") as info:
         model = re.search(r"model name\s*:\s*(.*)", info.read())
+    return f"{os.cpu_count()} cores ({model[1].strip() if model else os.uname().machine})"
+
+
+def description(work):
+    """This machine in one line."""
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / (1 << 30)
-    name = model[1].strip() if model else os.uname().machine
-    return f"{os.cpu_count()} cores ({name}), {memory:.0f} GiB, {file_system(work)}, Linux {os.uname().release}"
+    return f"{processor()}, {memory:.0f} GiB, {file_system(work)}, Linux {os.uname().release}"

@@ -22,7 +22,7 @@ def about(bench) -> list[str]:
         sentences.append(f"The benchmark made {runs}.")
     elif options.small_files:
         sentences.append(f"Figures are medians of {runs}.")
-    elif options.hadoop:
+    elif options.hadoop or options.production:
         sentences += [f"Figures are medians of {runs}.", f"Each large transfer moves {options.bytes >> 21:,} MiB."]
     else:
         sentences += [f"Figures are medians of {runs}.", f"The large file has {options.bytes >> 20:,} MiB."]

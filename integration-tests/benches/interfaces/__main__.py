@@ -20,6 +20,7 @@ sys.path += [str(Path(__file__).resolve().parents[2] / name) for name in ("bench
 
 import document  # type: ignore[import-not-found]  # noqa: E402
 import shapes  # noqa: E402
+from compare import machine  # type: ignore[import-not-found]  # noqa: E402
 from rows import ROWS, Case, Row  # noqa: E402
 from servers import BUCKET, Servers  # noqa: E402
 
@@ -72,7 +73,9 @@ def main() -> None:
         for name, took in measure(options, shape, [PUT, *names[:half], PUT, *names[half:], PUT]):
             seconds[name, shape].append(took)
     put = {shape: median(seconds[PUT, shape]) for shape in options.shapes}
+    version = machine.run([options.binary.resolve(), "--version"]).output.strip()
     lines = [
+        f"Measured with {version} on {machine.processor()}. Figures are medians of {options.runs} runs.\n",
         f"| Time ÷ `put`, `--files {options.files}` | {' | '.join(put).title()} |\n|---|{'---:|' * len(put)}",
         f"| `put` (s) | {' | '.join(f'{took:.2f}' for took in put.values())} |",
         *(f"| {name} | {' | '.join(f'{median(seconds[name, it]) / put[it]:.2f}' for it in put)} |" for name in names),
