@@ -26,7 +26,7 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 pub use self::backup::BackupReport;
-pub use self::disks::{DiskReport, DiskState};
+pub use self::disks::{DiskEncryption, DiskReport, DiskState};
 pub use self::explain::{ExplainedBlock, ExplainedFile};
 pub use self::group::{
     Group, Handover, Member, MemberHealth, MemberRole, NamenodeIdentity, RemovedMember,

@@ -103,12 +103,12 @@ mod write;
 
 pub use admin::{
     AtRisk, BackupPart, BackupReport, BalanceReport, BlockHealth, BlockingFile, ClusterReport,
-    ClusterStatus, CopyReason, DatanodeCounts, DatanodeName, DatanodeReport, DiskReport, DiskState,
-    ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock, FsckFile, FsckStream, Group,
-    Handover, Member, MemberHealth, MemberRole, MisreplicatedBlock, NamenodeIdentity, NodeMode,
-    NodeReason, OpenFiles, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode,
-    RemovedMember, RepairReport, ReplacedDatanode, RunningCopy, ScaleReport, SlowDatanode,
-    SpaceHolder, StuckFile, StuckRecovery, VolumeReport, WaitingBlock,
+    ClusterStatus, CopyReason, DatanodeCounts, DatanodeName, DatanodeReport, DiskEncryption,
+    DiskReport, DiskState, ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock, FsckFile,
+    FsckStream, Group, Handover, Member, MemberHealth, MemberRole, MisreplicatedBlock,
+    NamenodeIdentity, NodeMode, NodeReason, OpenFiles, Probe, ProbeFailure, ProbeStep,
+    RefusalCause, RefusedDatanode, RemovedMember, RepairReport, ReplacedDatanode, RunningCopy,
+    ScaleReport, SlowDatanode, SpaceHolder, StuckFile, StuckRecovery, VolumeReport, WaitingBlock,
 };
 pub use bandwidth::BandwidthLimit;
 pub use builder::ClientBuilder;

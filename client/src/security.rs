@@ -19,7 +19,9 @@ pub use self::kerberos::{
     KerberosNamenode, KerberosSettings, KerberosStatus, KeytabKey, ProxyRule, RefusalCause,
     RefusedLogin, RpcProtection,
 };
-pub use self::status::{ExposedKey, Key, PlainCaller, SecurityStatus, Server, User, WhoAmI};
+pub use self::status::{
+    Encryption, ExposedKey, Key, PlainCaller, SecurityStatus, Server, User, WhoAmI,
+};
 use crate::admin::{ClusterReport, ClusterStatus};
 use crate::client::Client;
 use crate::error::ClientError;
@@ -65,6 +67,10 @@ pub enum SecurityAction {
     RotateCredentialKey,
     /// Refuses Kerberos logins and their delegation tokens, until [`Client::allow_kerberos`].
     DenyKerberos,
+    /// Makes the datanodes replace the machine keys of their encrypted data directories.
+    RotateDiskKey,
+    /// Permanently keeps new replicas off data directories that are not encrypted.
+    RequireEncryption,
 }
 
 /// A key that stands in for an access key until it expires. It cannot administer the cluster or derive further keys,
@@ -235,6 +241,8 @@ impl Client {
             SecurityAction::DenyHadoopTokens => Action::DenyHadoopTokens,
             SecurityAction::RotateCredentialKey => Action::RotateCredentialKey,
             SecurityAction::DenyKerberos => Action::DenyKerberos,
+            SecurityAction::RotateDiskKey => Action::RotateDiskKey,
+            SecurityAction::RequireEncryption => Action::RequireEncryption,
         };
         self.metadata().manage("change security", Change::Action(action.into())).await.map(drop)
     }

@@ -62,8 +62,8 @@ pub(crate) async fn before_stop(node: Arc<Node>) {
 }
 
 /// Deletes the backups in a data directory that is drained. The namenode replaces them.
-pub(crate) fn remove_all(node: &Node, volume: &Volume) -> io::Result<()> {
-    shelf_of(node, volume).remove(|_name| true)
+pub(crate) fn remove_all(volume: &Volume) -> io::Result<()> {
+    volume.shelf().remove(|_name| true)
 }
 
 fn authorize(node: &Node, session: Option<&Session>) -> Result<(), Failure> {
@@ -72,10 +72,6 @@ fn authorize(node: &Node, session: Option<&Session>) -> Result<(), Failure> {
         Some(Some(ServerRole::Namenode)) => Ok(()),
         Some(_) => Err(Failure::here(Code::Unauthorized, "backups need a namenode's certificate")),
     }
-}
-
-fn shelf_of(node: &Node, volume: &Volume) -> Shelf {
-    Shelf::new(Arc::clone(&node.seams.disk), volume.layout().root())
 }
 
 /// The backups in all data directories of a datanode.
@@ -117,17 +113,18 @@ impl Backups<'_> {
     fn shelves(self) -> Vec<Shelf> {
         let volumes = self.0.store.disks.all();
         let working = volumes.filter(|volume| !volume.has_failed() && !volume.is_released());
-        working.map(|volume| shelf_of(self.0, volume)).collect()
+        working.map(|volume| volume.shelf()).collect()
     }
 
-    /// Returns the shelf with the most free space, and how much of that a backup may use. A backup may use the
-    /// reserve, because a full cluster needs it too.
+    /// Returns the shelf with the most free space, an encrypted one if possible, and how much of that a backup may
+    /// use. A backup may use the reserve, because a full cluster needs it too.
     fn roomiest(self) -> Result<(Shelf, u64), Failure> {
         let free = |volume: &Volume| volume.seen_usage().space.available;
         let volumes = self.0.store.disks.all().filter(|volume| volume.takes_blocks());
-        let volume = volumes.max_by_key(|volume| free(volume));
-        let volume = volume.ok_or_else(|| Failure::here(Code::Disk, "no data directory works"))?;
-        Ok((shelf_of(self.0, volume), free(volume) / 2))
+        let volume = volumes.max_by_key(|volume| (volume.encryption.is_encrypted(), free(volume)));
+        let volume =
+            volume.ok_or_else(|| Failure::here(Code::Disk, "no data directory takes new data"))?;
+        Ok((volume.shelf(), free(volume) / 2))
     }
 
     /// Returns the backups, the newest first.
@@ -158,7 +155,7 @@ impl Backups<'_> {
                 create_dir_durably(&*disk, &dir)
             });
             prepared.await.map_err(disk_failure)?;
-            let sink = BackupSink::create(&self.0.seams.disk, &partial).await;
+            let sink = BackupSink::create(shelf.files(), &partial).await;
             let notice = receive(connection, sink.map_err(disk_failure)?, bytes_max).await?;
             self.record(shelf, notice, Some(partial.clone())).await
         };
@@ -220,7 +217,7 @@ impl Backups<'_> {
         let held = self.list().await?.into_iter().find(|(_, listed)| is_wanted(listed));
         let (shelf, _) =
             held.ok_or_else(|| Failure::here(Code::NotFound, "it lacks that backup"))?;
-        let source = BackupSource::open(&self.0.seams.disk, shelf.file(wanted)).await;
+        let source = BackupSource::open(shelf.files(), shelf.file(wanted)).await;
         let mut source = source.map_err(disk_failure)?;
         loop {
             let data = source.next_piece().await.map_err(disk_failure)?;

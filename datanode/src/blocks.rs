@@ -23,8 +23,10 @@
 //! * [`data`]: the bytes of a replica.
 //! * [`read`]: open replicas and their verification.
 //! * [`format`](mod@format): file names and formats.
+//! * [`opening`]: identifies and formats the data directories.
 //! * [`startup`]: builds the inventory from the files on disk.
 //! * [`directories`]: tells a new disk from one that failed to mount.
+//! * [`disk_keys`]: the keys that unlock encrypted directories.
 //! * [`migrate`]: upgrades the layout of a data directory.
 //!
 //! Everything here blocks. Block streams call operations that touch only the page cache inline. Bulk writes, uncached
@@ -32,11 +34,13 @@
 
 pub(crate) mod data;
 pub(crate) mod directories;
+pub(crate) mod disk_keys;
 pub(crate) mod disks;
 pub(crate) mod files;
 pub(crate) mod format;
 pub(crate) mod map;
 pub(crate) mod migrate;
+pub(crate) mod opening;
 pub(crate) mod pack;
 pub(crate) mod read;
 pub(crate) mod replicas;

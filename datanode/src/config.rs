@@ -10,6 +10,7 @@ use doldam_proto::node::{check_host, check_name, host_of, normal_rack};
 use doldam_proto::security::JoinToken;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
+use doldam_runtime::encryption::RecoveryKeys;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::repair_throttle::RepairThrottle;
@@ -113,6 +114,15 @@ pub struct DatanodeConfig {
     /// The join token itself. Without it, a datanode that needs a certificate waits for a token in `join_token_file`.
     #[serde(skip)]
     pub join_token: Option<JoinToken>,
+    /// File with the machine key, which is created if it is missing. With it, new data directories are encrypted. Keep
+    /// it off the data disks.
+    pub disk_key_file: Option<PathBuf>,
+    /// Program that replaces the machine key. It is run with the argument `wrap` or `unwrap`, and converts standard
+    /// input to standard output.
+    pub disk_key_command: Option<PathBuf>,
+    /// The cluster's recovery keys, which unlock the data directories without the machine key or a namenode.
+    #[serde(skip)]
+    pub recovery_keys: RecoveryKeys,
     /// Name of this datanode in reports and `admin` commands, such as that of its pod.
     pub name: Option<String>,
     /// Name of the machine that this datanode runs on. Replicas are spread across hosts. The default is the advertised
@@ -129,6 +139,9 @@ impl Default for DatanodeConfig {
             insecure: false,
             join_token_file: None,
             join_token: None,
+            disk_key_file: None,
+            disk_key_command: None,
+            recovery_keys: RecoveryKeys::default(),
             name: None,
             host: None,
             listen: LISTEN_DEFAULT.to_owned(),
@@ -244,6 +257,16 @@ impl DatanodeConfig {
 
     fn check_names(&self) -> Result<(), BadSetting> {
         let bad = |setting, why: &str| BadSetting { setting, why: why.to_owned() };
+        let absolute = |path| std::path::absolute(path).unwrap_or_default();
+        let has_key = |dir| {
+            self.disk_key_file.as_ref().is_some_and(|key| absolute(key).starts_with(absolute(dir)))
+        };
+        if self.dirs.iter().any(has_key) {
+            return Err(bad(
+                "disk_key_file",
+                "must not be in a data directory, whose disk would then reveal its data",
+            ));
+        }
         self.name.as_deref().map_or(Ok(()), check_name).map_err(|why| bad("name", why))?;
         self.host.as_deref().map_or(Ok(()), check_host).map_err(|why| bad("host", why))
     }

@@ -42,6 +42,7 @@ use crate::driver::LinkEvent;
 use crate::engine::namenode_choice::{Leave, NamenodeChoice};
 use crate::node::Node;
 use crate::node::security::keep_current;
+use crate::workers::key_keeper;
 
 /// How long a registration may take.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -172,6 +173,7 @@ pub(crate) async fn keep_link(
         let stored = history::load(&node).await;
         namenodes.update(|choice| choice.restore_history(&stored));
         node.security.enrolled().await;
+        key_keeper::until_recoverable(&node).await;
         tokio::select! {
             biased;
             never = history::keep(&node, &namenodes) => match never {},

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use self::security::Security;
+use crate::blocks::disk_keys::DiskKeys;
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::Volume;
 use crate::buffers::BufferPool;
@@ -60,6 +61,8 @@ pub(crate) struct Node {
     pub(crate) membership: Membership,
     /// The datanode's certificate and block token keys.
     pub(crate) security: Security,
+    /// The keys that unlock encrypted data directories.
+    pub(crate) disk_keys: Arc<DiskKeys>,
     /// Held while the metadata backups in the data directories are listed or changed.
     pub(crate) backup_lock: Arc<tokio::sync::Mutex<()>>,
     /// Cancelled when the datanode must stop.

@@ -18,10 +18,13 @@ use tracing::{info, warn};
 
 use self::listener::listen;
 use self::pages::{Started, pages};
+use self::unlock::Unlocker;
 use crate::blocks::directories::Unlisted;
+use crate::blocks::disk_keys::DiskKeys;
 use crate::blocks::format::layout::Layout;
 use crate::blocks::format::version_file::DirectoryIdentity;
-use crate::blocks::startup::{Duplicate, Scan, open_layouts, require_one, resolve_duplicate, scan};
+use crate::blocks::opening::{Opened, open_layouts, require_one};
+use crate::blocks::startup::{Duplicate, Scan, resolve_duplicate, scan};
 use crate::blocks::storage::Storage;
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::DirectoryError;
@@ -35,11 +38,12 @@ use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
-use crate::node::security::Security;
+use crate::node::security::{Security, identity_dirs};
 use crate::node::{Node, Repairs};
 use crate::slots::StreamSlots;
 use crate::workers::compactor::compact_packs;
 use crate::workers::disk_manager::{self, Origin};
+use crate::workers::key_keeper::keep_keys;
 use crate::workers::quarantine_checker::check_quarantine;
 use crate::workers::scrubber::scrub_volumes;
 use crate::workers::sync_worker::sync_all_deferred;
@@ -75,6 +79,9 @@ pub enum DatanodeError {
         "the datanode's identity cannot be used; remove the file, revoke the datanode, and restart it with a join token"
     )]
     Identity(#[source] FileError),
+    /// The datanode was stopped while it waited for a key.
+    #[error("{0}")]
+    Locked(String),
     /// The datanode's threads cannot be started.
     #[error("cannot start the threads of the datanode")]
     Threads {
@@ -171,7 +178,7 @@ impl std::fmt::Debug for DatanodeHandle {
 
 /// Starts a datanode. When this returns, the datanode is listening and has scanned its replicas. It registers in the
 /// background, and registers again whenever necessary. It stops when `tasks` stop, and stops them after a fatal error
-/// ([`DatanodeHandle::failure`]).
+/// ([`DatanodeHandle::failure`]). This call waits as long as no key unlocks an encrypted data directory.
 ///
 /// # Errors
 /// Fails if a setting is invalid, a data directory cannot be used, or an address cannot be bound.
@@ -206,23 +213,15 @@ async fn start(
     let endpoints = http::Endpoints::new(pages, Some(readiness), Some(synced), tasks);
     // If the start fails, dropping the guard frees the ports.
     let http_guard = endpoints.serve(listeners, None).drop_guard();
-    let (store, identity) = open_store(&config, &seams).await?;
-    let working = store.disks.volumes().into_iter().filter(|volume| !volume.has_failed());
-    let dirs: Vec<PathBuf> = working.map(|volume| volume.layout().root().to_owned()).collect();
-    let security = Security::open(&config, &seams, &dirs).map_err(DatanodeError::Identity)?;
+    let disk_keys = Arc::new(DiskKeys::new(&config, &seams));
+    let (store, identity, security) =
+        open_all(&config, &seams, &disk_keys, &address, tasks).await?;
     let membership = Membership::new(identity.node, address);
     if let Some(cluster) = identity.cluster {
         membership.join(cluster, &seams.net, &security.secure_net, config.forwarding_deadlines());
     }
-    let limits = DescriptorLimits::new(&config, Budget::of_server());
+    let limits = descriptor_limits(&config);
     store.map.limit_handle_cache(limits.cached_replicas);
-    if limits.connections < config.connections_max {
-        let open_files_max = descriptors::limit();
-        info!(
-            open_files_max,
-            limits.connections, "the limit on open files reduces connections_max"
-        );
-    }
     let runtimes = DataRuntimes::start(tasks, "data", config.thread_count(), BLOCKING_THREADS)
         .map_err(|source| DatanodeError::Threads { source })?;
     let node = Arc::new(Node {
@@ -242,6 +241,7 @@ async fn start(
         backup_lock: Arc::default(),
         membership,
         security,
+        disk_keys,
         stopping: tasks.stopping(),
     });
     let listener =
@@ -258,6 +258,43 @@ async fn start(
     http_guard.disarm();
     start_tasks(&node, listener, Arc::new(runtimes), tasks, failure);
     Ok(handle)
+}
+
+/// Opens, unlocks and scans the data directories, and loads the datanode's private key from them.
+async fn open_all(
+    config: &DatanodeConfig,
+    seams: &Seams,
+    keys: &Arc<DiskKeys>,
+    address: &str,
+    tasks: &BackgroundTasks,
+) -> Result<(Arc<BlockStore>, DirectoryIdentity, Security), DatanodeError> {
+    let (opened, removed) = open_directories(config, seams).await?;
+    let recovered =
+        Unlocker { config, seams, keys, opened: &opened, address }.run(tasks.stopping()).await?;
+    let (store, identity) = open_store(config, seams, opened, keys).await?;
+    store.disks.note_removed(removed);
+    if let Some(recovered) = recovered {
+        let dirs = identity_dirs(store.disks.all());
+        recovered.identity.move_to(dirs).await.map_err(DatanodeError::Identity)?;
+    }
+    let security =
+        Security::open(config, seams, store.disks.all()).map_err(DatanodeError::Identity)?;
+    if security.identity.is_all_encrypted() {
+        store.disks.all().for_each(|volume| volume.encryption.require());
+    }
+    Ok((store, identity, security))
+}
+
+fn descriptor_limits(config: &DatanodeConfig) -> DescriptorLimits {
+    let limits = DescriptorLimits::new(config, Budget::of_server());
+    if limits.connections < config.connections_max {
+        let open_files_max = descriptors::limit();
+        info!(
+            open_files_max,
+            limits.connections, "the limit on open files reduces connections_max"
+        );
+    }
+    limits
 }
 
 fn start_tasks(
@@ -277,6 +314,7 @@ fn start_tasks(
     });
     tasks.spawn_critical("late syncer", sync_all_deferred(Arc::clone(node)));
     tasks.spawn_critical("directory watch", watch_volumes(Arc::clone(node)));
+    tasks.spawn_critical("key keeper", keep_keys(Arc::clone(node)));
     tasks.spawn_critical("quarantine checker", check_quarantine(Arc::clone(node)));
     tasks.spawn_critical("compactor", compact_packs(Arc::clone(node)));
     tasks.spawn_critical("scrubber", scrub_volumes(Arc::clone(node)));
@@ -316,11 +354,11 @@ fn reachable(local: &str) -> String {
     }
 }
 
-async fn open_store(
+/// Also returns the directories of the previous run that are no longer used.
+async fn open_directories(
     config: &DatanodeConfig,
     seams: &Seams,
-) -> Result<(Arc<BlockStore>, DirectoryIdentity), DatanodeError> {
-    let failed = |(path, source)| DatanodeError::Directory { path, source };
+) -> Result<(Opened, Vec<PathBuf>), DatanodeError> {
     let layouts: Vec<Layout> = config.dirs.iter().cloned().map(Layout::new).collect();
     let reserve = config.reserve_bytes.0;
     let auto_format = config.auto_format;
@@ -330,7 +368,18 @@ async fn open_store(
         (open_layouts(&opening, layouts.into_iter().chain(added), reserve, auto_format), removed)
     })
     .await?;
-    let (volumes, identity) = opened.map_err(failed)?;
+    Ok((opened.map_err(|(path, source)| DatanodeError::Directory { path, source })?, removed))
+}
+
+async fn open_store(
+    config: &DatanodeConfig,
+    seams: &Seams,
+    opened: Opened,
+    keys: &Arc<DiskKeys>,
+) -> Result<(Arc<BlockStore>, DirectoryIdentity), DatanodeError> {
+    let failed = |(path, source)| DatanodeError::Directory { path, source };
+    let keys = Arc::clone(keys);
+    let (volumes, identity) = in_thread(move || opened.format(&keys)).await?.map_err(failed)?;
     let storages: Vec<_> = volumes.iter().map(Storage::of).collect();
     for storage in &storages {
         storage.packs.configure(config.small_log_bytes.0, seams.random.next_u64());
@@ -360,7 +409,6 @@ async fn open_store(
     }
     require_one(&volumes).map_err(failed)?;
     let store = in_thread(move || build_store(storages, found)).await?;
-    store.disks.note_removed(removed);
     let took = seams.clock.now().saturating_sub(started);
     let replicas = store.map.lock().inventory.len();
     info!(node = %identity.node, replicas, ?took, "scanned the data directories");
@@ -473,3 +521,4 @@ pub(crate) mod pages;
 pub(crate) mod serve;
 #[cfg(test)]
 mod tests;
+mod unlock;

@@ -1,6 +1,7 @@
 //! Shared test helpers: blocks with known content, block stores in real directories, and a disk with fault injection.
 
 pub(crate) mod cluster;
+pub(crate) mod encrypted;
 pub(crate) mod open;
 pub(crate) mod virtual_time;
 
@@ -20,10 +21,13 @@ use tempfile::TempDir;
 
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::Layout;
+use crate::blocks::format::version_file::DirectoryIdentity;
+use crate::blocks::opening::{self, Refused};
 use crate::blocks::pack::Packs;
-use crate::blocks::startup::{open_layouts, scan};
+use crate::blocks::startup::scan;
 use crate::blocks::storage::Storage;
 use crate::blocks::store::BlockStore;
+use crate::blocks::volume::Volume;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{ReplicaKey, VolumeIndex};
 
@@ -87,6 +91,28 @@ pub(crate) fn reclaim_all(store: &BlockStore) {
     }
 }
 
+/// Opens, unlocks and formats data directories, as start-up does.
+pub(crate) fn open_layouts(
+    seams: &Seams,
+    layouts: impl IntoIterator<Item = Layout>,
+    reserve_bytes: u64,
+    auto_format: bool,
+) -> Result<(Vec<Arc<Volume>>, DirectoryIdentity), Refused> {
+    let keys = encrypted::keys();
+    let opened = opening::open_layouts(seams, layouts, reserve_bytes, auto_format)?;
+    opened.volumes.iter().for_each(|volume| keys.unlock(volume).unwrap());
+    opened.format(&keys)
+}
+
+/// Like [`open_layouts`], with the default layout and automatic formatting.
+pub(crate) fn open_directories(
+    seams: &Seams,
+    dirs: &[PathBuf],
+    reserve_bytes: u64,
+) -> Result<(Vec<Arc<Volume>>, DirectoryIdentity), Refused> {
+    open_layouts(seams, dirs.iter().cloned().map(Layout::new), reserve_bytes, true)
+}
+
 fn store_over(
     disk: Arc<dyn Disk>,
     layouts: impl IntoIterator<Item = Layout>,
@@ -133,7 +159,7 @@ pub(crate) fn try_store_block(
     partial.publish(&tree, &digest, sync).map(|_durable| ())
 }
 
-/// Returns the relative paths of all files in a data directory, except `VERSION`, `LOCK`, `DIRECTORIES` and `SPARE`.
+/// Returns the relative paths of all files in a data directory, except those of the directory itself.
 pub(crate) fn files(root: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut directories = vec![root.to_path_buf()];
@@ -149,7 +175,10 @@ pub(crate) fn files(root: &Path) -> BTreeSet<String> {
     }
     found
         .into_iter()
-        .filter(|name| !["VERSION", "LOCK", "DIRECTORIES", "SPARE"].contains(&name.as_str()))
+        .filter(|name| {
+            !["VERSION", "LOCK", "DIRECTORIES", "SPARE", "KEY", "KEY.copy", "KEYID"]
+                .contains(&name.as_str())
+        })
         .collect()
 }
 

@@ -16,7 +16,7 @@ from namespace import Namespace
 from release import Release
 
 # The most disruptive tests come last, so that their failures hide the fewest results.
-ORDER = ("argocd_test", "install_test", "clients_test", "upgrade_test", "growth_test", "restore_test", "volumes_test")
+ORDER = ("argocd", "install", "clients", "upgrade", "growth", "encryption", "restore", "volumes")
 _dumped: list[BaseException] = []
 
 
@@ -48,7 +48,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[Any]) -> None:
-    items.sort(key=lambda it: ("[open" in it.name, ORDER.index(it.path.stem), it.location[1], it.name))
+    items.sort(key=lambda it: ("[open" in it.name, ORDER.index(it.path.stem[:-5]), it.location[1], it.name))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -25,7 +25,7 @@ def test_a_saved_backup_restores_a_release_without_namenode_volumes_and_secrets(
 
     release.run(*manual.commands("1. Remove the namenodes"))
     namespace.kubectl("delete", "secret", "doldam-admin")
-    release.run(*manual.commands("2. Restore the Secret, if it is lost"))
+    release.run(*manual.commands("2. Restore the Secrets, if they are lost"))
     release.edit_example("restore.yaml")
     assert "doldam-datanode" in release.run(*manual.commands("3. Restore a backup"))
     from_datanodes, from_file = manual.commands("3. Restore a backup", block=1)

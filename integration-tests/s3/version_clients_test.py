@@ -257,15 +257,19 @@ resource "aws_s3_bucket_versioning" "unlocked" {
 """
 
 
+def use_local_provider(home):
+    # An override needs no `init`, which would contact a registry.
+    (provider,) = PROGRAMS.glob("plugins/*/hashicorp/aws/*/*")
+    override = f'"registry.terraform.io/hashicorp/aws" = "{provider}"'
+    (home / ".tofurc").write_text(f"provider_installation {{\n dev_overrides {{\n {override}\n }}\n}}\n")
+
+
 # On one cluster only, because the provider polls a new lifecycle rule for about a minute.
 def test_opentofu_creates_and_destroys_buckets_with_versions(secured, run, s3, tmp_path):
     name = f"b-{uuid.uuid4().hex[:12]}"
     buckets = {name, f"{name}-unlocked"}
     (tmp_path / "main.tf").write_text(TERRAFORM)
-    # An override needs no `init`, which would contact a registry.
-    (provider,) = PROGRAMS.glob("plugins/*/hashicorp/aws/*/*")
-    override = f'"registry.terraform.io/hashicorp/aws" = "{provider}"'
-    (tmp_path / ".tofurc").write_text(f"provider_installation {{\n dev_overrides {{\n {override}\n }}\n}}\n")
+    use_local_provider(tmp_path)
 
     def tofu(*arguments):
         run(PROGRAMS / "bin/tofu", *arguments, "-no-color", f"-var=bucket={name}", CHECKPOINT_DISABLE="1")

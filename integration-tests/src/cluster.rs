@@ -85,6 +85,7 @@ pub struct Cluster {
     address: String,
     settings: PathBuf,
     datanode_dirs: Vec<Vec<PathBuf>>,
+    is_encrypted: bool,
     dir: TempDir,
 }
 
@@ -129,6 +130,7 @@ impl Cluster {
             credentials: None,
             settings,
             datanode_dirs,
+            is_encrypted: layout.is_encrypted,
             dir,
         };
         if layout.is_secure {
@@ -177,6 +179,9 @@ impl Cluster {
         }
         command.args(["--listen", &listen, "--advertise", &address, "--rack", rack]);
         command.args(["--namenode", namenode]);
+        if self.is_encrypted {
+            command.arg("--disk-key-file").arg(self.machine_key(index));
+        }
         self.invite(&mut command, "datanode");
         let log = self.dir.path().join(format!("{name}.log"));
         let server = Server::start(&name, command, &log);

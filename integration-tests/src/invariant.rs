@@ -15,6 +15,7 @@
 
 pub mod acknowledged_bytes_exist;
 pub mod blocks_are_repaired;
+mod contents;
 pub mod deposed_leaders_are_fenced;
 pub mod good_replicas_remain;
 pub mod members_agree;

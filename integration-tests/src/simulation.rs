@@ -27,6 +27,7 @@ mod change;
 pub mod clock;
 pub mod convergence;
 pub mod disk;
+pub mod encryption;
 pub mod features;
 pub mod formation;
 pub mod group;
@@ -62,6 +63,7 @@ use std::rc::Rc;
 
 use doldam_namenode::engine::repair::replica_probe;
 use doldam_namenode::member::probe;
+use doldam_runtime::encryption::ledger::Ledger;
 use doldam_runtime::planted::{Bug, Safeguard, plant, turn_off};
 use doldam_runtime::tasks::inline;
 use futures::FutureExt;
@@ -95,6 +97,8 @@ pub struct Options {
     pub mixed: bool,
     /// Whether a mixed run is secured, and has delegation [tokens](mixed::tokens). It then does not replay exactly.
     pub secured: bool,
+    /// Whether the datanodes of a secured run enroll, and encrypt their data directories.
+    pub encrypted: bool,
     /// The number of namenodes, one of [`settings::NAMENODE_COUNTS`]. By default the seed decides.
     pub namenodes: Option<usize>,
     /// Whether Hadoop clients take part. By default the seed decides.
@@ -126,6 +130,7 @@ impl Options {
             without: None,
             mixed: false,
             secured: false,
+            encrypted: false,
             namenodes: None,
             hadoop: None,
             fault: None,
@@ -204,6 +209,8 @@ pub struct Summary {
     pub split_stripes: u64,
     /// The uses of delegation tokens that were checked.
     pub tokens: mixed::tokens::Verdicts,
+    /// The number of bytes that datanodes have encrypted. A part of a keystream that is used twice causes a panic.
+    pub encrypted_bytes: u64,
     /// The run's total simulated time, in seconds.
     pub secs: u64,
     /// Simulated seconds from the end of the faults until the cluster was fully healthy.
@@ -220,6 +227,7 @@ pub fn run(options: Options) -> Run {
     let _logging = log::to_trace(&trace);
     plant(options.bug);
     turn_off(options.without);
+    let ledger = Ledger::start();
     let limits = match options.limits {
         // The limit on pauses holds for the default settings.
         Limits::BySeed if options.pattern.is_some_and(Pattern::is_single_fault) => Limits::Normal,
@@ -258,6 +266,7 @@ pub fn run(options: Options) -> Run {
         shared_history.check()?;
         Ok(Summary { shared_operations: shared_history.operations() as u64, ..summary })
     });
+    let result = result.map(|summary| Summary { encrypted_bytes: ledger.bytes(), ..summary });
     let limits = shrinking.shrunk();
     let result = result.and_then(|summary| match options.limits {
         Limits::Only(name) if limits.is_empty() => Err(Violation::new("the limit is used", name)),

@@ -19,7 +19,8 @@ use doldam_runtime::security::secret_file::FileError;
 pub(crate) use self::export::BackupStream;
 pub use self::format::{BackupInfo, BackupReader};
 pub use self::restore::{
-    DOWNLOAD_NAME, KeyState, Restored, prepare_target, restore, verify_file, verify_with_key,
+    DOWNLOAD_NAME, KeyState, Restored, prepare_target, recovery_keys, restore, verify_file,
+    verify_with_key,
 };
 use crate::directory::StartError;
 

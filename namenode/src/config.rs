@@ -151,6 +151,9 @@ pub struct NamenodeConfig {
     /// without this setting. It then ignores `permissions`, `superusers`, `superuser_group` and `groups`, which are
     /// imported once.
     pub secure: Option<SecureMode>,
+    /// What unlocks encrypted data directories if their machine key is lost: `backup` for any metadata backup or
+    /// `cluster.key`, `cluster-key` for only that file, or `off`. A stricter value withdraws no earlier key.
+    pub disk_key_recovery: DiskKeyRecovery,
     /// Whether everyone who reaches this namenode is admitted without credentials. Otherwise, a server of an open
     /// cluster listens only on loopback, and admits only its own account and root.
     pub insecure: bool,
@@ -234,6 +237,18 @@ pub enum SecureMode {
     Required,
 }
 
+/// Where the key is kept that unlocks an encrypted data directory without its machine key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskKeyRecovery {
+    /// In `cluster.key`, the metadata and its backups.
+    Backup,
+    /// Only in `cluster.key`.
+    ClusterKey,
+    /// Nowhere.
+    Off,
+}
+
 impl Default for NamenodeConfig {
     #[expect(clippy::too_many_lines, reason = "one line for each setting")]
     fn default() -> Self {
@@ -292,6 +307,7 @@ impl Default for NamenodeConfig {
             superuser_group: "supergroup".to_owned(),
             groups: BTreeMap::new(),
             secure: None,
+            disk_key_recovery: DiskKeyRecovery::Backup,
             insecure: false,
             join_token_file: None,
             certificate_lifetime: HumanDuration(Duration::from_hours(90 * 24)),

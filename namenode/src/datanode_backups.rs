@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tracing::warn;
 
-pub use self::catalog::{Catalog, CatalogError, FoundBackup, Source};
+pub use self::catalog::{Catalog, CatalogError, DirectoryKeys, FoundBackup, Source};
 use self::keeper::Keeper;
 use crate::control::shared_state::ClusterState;
 use crate::driver::Driver;

@@ -48,7 +48,7 @@ use self::audit::AuditLog;
 use self::backup::schedule::BackupMetrics;
 use self::callers::Callers;
 use self::callers::system_groups::SystemGroups;
-pub use self::config::{BadSetting, NamenodeConfig, SecureMode};
+pub use self::config::{BadSetting, DiskKeyRecovery, NamenodeConfig, SecureMode};
 pub use self::directory::StartError;
 use self::driver::{DriverOptions, ScrubMetrics};
 pub use self::error::{GroupError, NamenodeError};

@@ -7,6 +7,7 @@
 
 mod absences;
 pub(crate) mod authority;
+pub(crate) mod disk_keys;
 mod expiry;
 pub(crate) mod grants;
 pub(crate) mod kerberos;
@@ -36,6 +37,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Notify;
 
 use self::absences::Absences;
+use self::disk_keys::DiskKeys;
 use self::expiry::Expiries;
 use self::kerberos::Kerberos;
 use self::keyring::Keyring;
@@ -120,6 +122,7 @@ pub(crate) struct Security {
     pub(crate) share_refusals: Counter,
     pub(crate) expiries: Expiries,
     pub(crate) absences: Absences,
+    pub(crate) disk_keys: DiskKeys,
     certificate_expiry: Gauge,
     required_gauge: Gauge,
     is_secured: AtomicBool,
@@ -162,6 +165,7 @@ impl Security {
             share_refusals: Counter::default(),
             expiries: Expiries::default(),
             absences: Absences::default(),
+            disk_keys: DiskKeys::default(),
             certificate_expiry: Gauge::default(),
             required_gauge: Gauge::default(),
             is_secured: is_secured.into(),

@@ -14,6 +14,9 @@ const ROOTS: &str = "Command ErasurePolicy FailureDomains FileHold KerberosSetti
 
 /// The later fields. Each has the format version that its first use raises, or the reason why it needs none.
 const ADDED: &[(&str, u32, &str)] = &[
+    ("IdentityRecord", 7, "each grant sets it again"),
+    ("SecurityRecord", 7, "format 5"),
+    ("SecurityCommand", 18, "format 5"),
     ("ClockHistory", 1, "format 5"),
     ("ClockSpan", 1, "format 5"),
     ("ClockSpan", 2, "format 5"),
@@ -76,6 +79,8 @@ const ADDED: &[(&str, u32, &str)] = &[
 /// The later types that need format 5 as a whole, each with its numbers.
 const ADDED_TYPES: &str = "\
 AgeHistoryCommand 1 2 3 4 5 6
+DiskEncryption 1 2 3
+DiskEncryption.Stage 0 1 2
 Ending 1 2 3 4 5
 EntryRestore 1 2 3 4
 Era 1 2

@@ -10,6 +10,7 @@
 #![expect(clippy::missing_panics_doc, reason = "a panic fails the test")]
 
 mod clock;
+pub mod decryption;
 pub mod disk;
 
 pub use clock::VirtualClock;

@@ -6,6 +6,7 @@ use doldam_datanode::{DatanodeConfig, prepare_directory};
 use doldam_runtime::tasks::BackgroundTasks;
 
 use crate::args::parse_address;
+use crate::command::admin::restore::datanodes::read_recovery_keys;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
@@ -76,6 +77,15 @@ pub(crate) struct DatanodeArgs {
     #[arg(value_parser = parse_address)]
     metrics_listen: Option<String>,
 
+    /// Encrypt new data directories, with the machine key in this file. It is created if it is missing. Keep it off the
+    /// data disks.
+    #[arg(long, env = "DOLDAM_DISK_KEY_FILE", value_name = "FILE")]
+    disk_key_file: Option<PathBuf>,
+
+    /// If the machine key is lost, unlock the data directories with this saved `cluster.key` or metadata backup.
+    #[arg(long, value_name = "FILE")]
+    recovery_key: Option<PathBuf>,
+
     #[command(flatten)]
     access: AccessArgs,
 
@@ -99,7 +109,12 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
     server::memory::check(session, server::memory::of_datanode(&config), Some("`streams_max`"));
     let dirs = args.dirs.is_empty().then(|| config.dirs.clone());
     let tasks = BackgroundTasks::default();
-    let started = doldam_datanode::run(config, session.seams.clone(), &tasks).await;
+    // The start lasts as long as a key is missing.
+    let started = tokio::select! {
+        biased;
+        started = Box::pin(doldam_datanode::run(config, session.seams.clone(), &tasks)) => started,
+        _ = signals.next() => return server::stop_after_signal(session, "datanode", &tasks, &mut signals, None).await,
+    };
     let datanode = match started {
         Ok(datanode) => datanode,
         Err(error) => {
@@ -161,6 +176,12 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
         settings::warn_if_relative(&session.messages, dir, args.dirs.is_empty());
     }
     settings::expand("join_token_file", &mut config.join_token_file)?;
+    settings::expand("disk_key_file", &mut config.disk_key_file)?;
+    settings::expand("disk_key_command", &mut config.disk_key_command)?;
+    config.disk_key_file = args.disk_key_file.clone().or(config.disk_key_file);
+    if let Some(file) = &args.recovery_key {
+        config.recovery_keys = read_recovery_keys(session, file)?;
+    }
     if let Some(listen) = &args.listen {
         config.listen.clone_from(listen);
     }

@@ -2,6 +2,7 @@
 //! the most urgent first.
 
 mod buckets;
+mod disk_keys;
 mod findings;
 mod identities;
 mod kerberos;
@@ -17,8 +18,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use doldam_client::{
-    Client, ClientError, ClusterStatus, FsError, FsPath, Group, MemberHealth, NodeMode, NodeState,
-    OpenFiles, Probe, RepairReport, VolumeReport,
+    Client, ClientError, ClusterStatus, DiskReport, FsError, FsPath, Group, MemberHealth, NodeMode,
+    NodeState, OpenFiles, Probe, RepairReport, VolumeReport,
 };
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_web::{Alarm, Severity};
@@ -109,10 +110,11 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
                 examined.datanodes = stream::iter(probes).buffered(PARALLEL).collect().await;
                 findings.extend(findings::of_cluster(&status, &repair, &examined.datanodes));
                 examined.group = Some(status.group.clone()).filter(|it| it.group_id.is_some());
-                examined.report = Some(status);
+                let disks = examined.report.insert(status).disks.clone();
                 findings.extend(check_expiry(&client).await);
                 if session.credentials.is_some()
-                    && let Err(error) = check_security(&client, &buckets, &mut findings).await
+                    && let Err(error) =
+                        check_security(&client, &buckets, &disks, &mut findings).await
                 {
                     let error = CommandError::cluster("query", "the cluster's security")(error);
                     findings.extend(findings::without_report(&error, None));
@@ -140,7 +142,7 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     findings.extend(
         identities::check(session, &examined.namenodes, examined.group.as_ref(), within).await,
     );
-    findings.extend(check_token_file(session));
+    findings.extend(check_token_file(session).into_iter().chain(disk_keys::check(session)));
     examined.findings = findings;
     let code = examined.exit_code();
     // The warning about unauthenticated access is added after the exit code is computed, because running without
@@ -174,6 +176,7 @@ async fn check_expiry(client: &Client) -> Vec<Alarm> {
 async fn check_security(
     client: &Client,
     root: &FsPath,
+    disks: &[DiskReport],
     findings: &mut Vec<Alarm>,
 ) -> Result<(), ClientError> {
     findings.extend(buckets::check(client, root).await?);
@@ -185,6 +188,7 @@ async fn check_security(
     }
     let status = client.security_status().await?;
     findings.extend(security::of_status(&status));
+    findings.extend(disk_keys::of_status(&status, disks));
     findings.extend(kerberos::of_status(&client.kerberos_status().await?));
     let mut expiring = security::ExpiringKeys::default();
     let mut users = client.list_users("").await?;

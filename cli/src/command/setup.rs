@@ -29,11 +29,12 @@ use self::assumption::Assumptions;
 use self::installed::Installed;
 use self::invitation::Invitation;
 use self::machine::Account;
+pub(crate) use self::plan::NAMENODE_DIR;
 use self::plan::{
-    CONFIG, CREDENTIALS, NAMENODE_DIR, Plan, Server, host_of, parse_disk, parse_host,
+    CONFIG, CREDENTIALS, Plan, Server, encrypting_settings, host_of, parse_disk, parse_host,
     shared_settings,
 };
-use super::admin::security::explain;
+use super::admin::security::{encryption, explain};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
@@ -59,6 +60,9 @@ Examples:
         /// The IP address or host name of each namenode, starting with this machine: one, three or five.
         #[arg(value_name = "HOST", required = true, value_delimiter = ',', value_parser = parse_host)]
         hosts: Vec<String>,
+        /// Do not encrypt the data directories of any machine.
+        #[arg(long)]
+        no_encryption: bool,
         #[command(flatten)]
         hardware: Hardware,
     },
@@ -136,8 +140,11 @@ impl fmt::Display for MachineRecord {
 pub(crate) async fn run(session: &mut Session, command: SetupCommand) -> CommandResult {
     session.output.ignore_closed_pipe();
     match command {
-        SetupCommand::Init { hosts, hardware } => {
-            let plan = Plan::first(&hosts, hardware.disks, hardware.rack)?;
+        SetupCommand::Init { hosts, no_encryption, hardware } => {
+            let mut plan = Plan::first(&hosts, hardware.disks, hardware.rack)?;
+            if !no_encryption {
+                plan.shared = encrypting_settings();
+            }
             Box::pin(init(session, &plan, hardware.allow_root_disk)).await?;
             Box::pin(invite_namenodes(session, &plan.namenodes)).await?;
         }
@@ -176,9 +183,11 @@ async fn init(
     }
     admin::save(session, &credentials)?;
     start_other_servers(session, account).await?;
-    session
-        .messages
-        .note(&format!("copy that file and {NAMENODE_DIR}/security/cluster.key to a safe place"));
+    Box::pin(encryption::require_in_new_cluster(session)).await?;
+    session.messages.note(&format!(
+        "copy that file and {NAMENODE_DIR}/security/cluster.key to a safe place; encrypted disks need that key if \
+         all system disks are lost"
+    ));
     report(session, &plan.host, plan.servers(), None)
 }
 

@@ -1,7 +1,7 @@
 //! Adds and drains the data directories of running datanodes.
 
 use doldam_proto::id::NodeId;
-use doldam_proto::wire::{self, VolumeMode};
+use doldam_proto::wire::{self, VolumeEncryption, VolumeMode};
 use serde::Serialize;
 
 use crate::client::Client;
@@ -32,6 +32,27 @@ pub struct DiskReport {
     pub problem: Option<String>,
     /// Whether the directory was added by a command, and the datanode's settings do not name it.
     pub unlisted: bool,
+    /// Whether the directory is encrypted.
+    pub encryption: DiskEncryption,
+    /// Whether the machine key that unlocks it is on the same file system.
+    pub has_key_on_disk: bool,
+}
+
+/// Whether a data directory is encrypted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DiskEncryption {
+    /// It has failed or is no longer used, and may not have been opened.
+    Unknown,
+    /// It is not.
+    Plain,
+    /// It is not, so it takes no new replicas in this cluster.
+    Excluded,
+    /// It is encrypted and unlocked.
+    Encrypted,
+    /// It is encrypted, and no key unlocks it.
+    Locked,
 }
 
 /// The state of a data directory.
@@ -65,11 +86,36 @@ impl DiskReport {
             VolumeMode::Drained => DiskState::Drained,
             VolumeMode::Removed => DiskState::Removed,
         };
+        let has_key_on_disk = disk.encryption() == VolumeEncryption::Exposed;
+        let encryption = match disk.encryption() {
+            VolumeEncryption::Plain | VolumeEncryption::Excluded
+                if !matches!(state, DiskState::InService | DiskState::Draining) =>
+            {
+                DiskEncryption::Unknown
+            }
+            VolumeEncryption::Plain => DiskEncryption::Plain,
+            VolumeEncryption::Excluded => DiskEncryption::Excluded,
+            VolumeEncryption::Encrypted | VolumeEncryption::Exposed => DiskEncryption::Encrypted,
+            VolumeEncryption::Locked => DiskEncryption::Locked,
+        };
         let wire::VolumeStatus { path, capacity, used, available, replicas, unlisted, .. } = disk;
         let problem =
             [disk.failure, disk.obstacle, disk.denial].into_iter().find(|why| !why.is_empty());
         let (node, address) = (NodeId(node.node_id), node.address.clone());
-        Self { node, address, path, state, capacity, used, available, replicas, problem, unlisted }
+        Self {
+            node,
+            address,
+            path,
+            state,
+            capacity,
+            used,
+            available,
+            replicas,
+            problem,
+            unlisted,
+            encryption,
+            has_key_on_disk,
+        }
     }
 }
 

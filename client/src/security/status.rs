@@ -2,6 +2,7 @@
 
 use doldam_proto::security::short_id;
 use doldam_proto::wire;
+use doldam_proto::wire::disk_encryption::Stage;
 use serde::Serialize;
 
 /// The authenticated user.
@@ -81,6 +82,10 @@ pub struct SecurityStatus {
     pub allows_hadoop_tokens: bool,
     /// The valid access keys that the current leader has seen in URLs.
     pub exposed_keys: Vec<ExposedKey>,
+    /// Whether replicas must be encrypted on disk.
+    pub encryption: Encryption,
+    /// The live datanodes whose machine key is older than the last rotation.
+    pub unrotated: Vec<String>,
     /// The id of the newest CA.
     #[doc(hidden)]
     #[serde(skip)]
@@ -89,6 +94,19 @@ pub struct SecurityStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub valid_join_tokens: Vec<wire::JoinTokenStatus>,
+}
+
+/// Whether a cluster's replicas must be encrypted on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Encryption {
+    /// Each datanode decides.
+    Optional,
+    /// New replicas must be, but plain data directories remain.
+    Required,
+    /// All replicas are, and must be.
+    Complete,
 }
 
 /// An access key that was sent in a URL, from a token file that holds one.
@@ -166,6 +184,11 @@ impl From<wire::UserRecord> for User {
 impl From<wire::SecurityStatusResponse> for SecurityStatus {
     fn from(status: wire::SecurityStatusResponse) -> Self {
         let newest = status.authorities.last().copied().unwrap_or_default();
+        let encryption = match status.encryption() {
+            Stage::Optional => Encryption::Optional,
+            Stage::Required => Encryption::Required,
+            Stage::Complete => Encryption::Complete,
+        };
         let servers = status.servers.iter().map(|server| {
             let report = server.report.clone().unwrap_or_default();
             let has_key = server.role() != wire::ServerRole::Namenode
@@ -196,6 +219,8 @@ impl From<wire::SecurityStatusResponse> for SecurityStatus {
         Self {
             required: status.required,
             time_ms: status.wall_ms,
+            encryption,
+            unrotated: status.unrotated,
             trusted_cas: status.authorities.len(),
             ca_expires_ms: newest.expires_ms,
             certificate_lifetime_ms: status.certificate_lifetime_ms,

@@ -20,7 +20,8 @@ use self::space_test::{DISCARDED_APPEND, FREEING_WHEN_FULL, FREEING_WHEN_TIGHT};
 use super::StoreError;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::scrub_file::{load_position, save_position};
-use super::startup::{Refused, open_directories, open_layouts, scan};
+use super::opening::Refused;
+use super::startup::scan;
 use super::store::BlockStore;
 use super::write::clone::CloneRequest;
 use super::write::takeover::Start;
@@ -31,8 +32,12 @@ use crate::engine::scrub_plan::ScrubPosition;
 use crate::engine::startup_plan::Place;
 use crate::server::build_store;
 use crate::testing::cluster::key;
+use crate::testing::encrypted::encrypted;
 use crate::testing::open::LOSSES;
-use crate::testing::{bytes, healthy_disk, reclaim_all, temp_dir, tree_of, try_store_block};
+use crate::testing::{
+    bytes, healthy_disk, open_directories, open_layouts, reclaim_all, temp_dir, tree_of,
+    try_store_block,
+};
 
 /// A block that is synced and acknowledged before the scenario starts.
 const HELD: u64 = 1;
@@ -551,6 +556,12 @@ macro_rules! everywhere {
         }
         mod io_error {
             $(#[test] fn $name() { super::fail_everywhere(&super::$scenario, super::EIO); })*
+        }
+        mod encrypted {
+            $(#[test] #[ignore = "slow; `.ci/full long` runs it"] fn $name() {
+                super::encrypted(|| super::crash_everywhere(&super::$scenario));
+                super::encrypted(|| super::fail_everywhere(&super::$scenario, super::EIO));
+            })*
         }
         mod full_disk {
             $(#[test] fn $name() { super::fail_everywhere(&super::$scenario, super::ENOSPC); })*

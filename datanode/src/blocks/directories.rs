@@ -20,7 +20,8 @@ use tracing::warn;
 
 use super::format::directories_file::{FILE_BYTES_MAX, decode, encode};
 use super::format::layout::Layout;
-use super::volume::{DirectoryError, Volume, read_identity};
+use super::volume::identity::read_identity;
+use super::volume::{DirectoryError, Volume};
 
 /// Marks the empty directory `dir` as a new or replacement disk, creating it if necessary. A datanode formats it when
 /// it is added. Returns `false`, and changes nothing, if it is already a data directory.

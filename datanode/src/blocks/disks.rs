@@ -15,12 +15,14 @@ use tokio::sync::Notify;
 
 use super::StoreError;
 use super::directories::{absolute, has_marker, update};
+use super::disk_keys::DiskKeys;
 use super::format::layout::Layout;
 use super::format::version_file::DirectoryIdentity;
-use super::migrate::old_log;
+use super::opening::format;
 use super::startup::scan;
 use super::storage::Storage;
-use super::volume::{DirectoryError, Reservation, Volume, read_identity};
+use super::volume::identity::read_identity;
+use super::volume::{DirectoryError, Reservation, Volume};
 use crate::config::DatanodeConfig;
 use crate::engine::replica::VolumeIndex;
 use crate::engine::volume_choice;
@@ -158,6 +160,7 @@ impl Disks {
         identity: &DirectoryIdentity,
         config: &DatanodeConfig,
         seams: &Seams,
+        keys: &DiskKeys,
     ) -> Result<Arc<Volume>, String> {
         let is_unlisted = origin == Origin::Command
             && config.dirs.iter().all(|dir| absolute(dir) != absolute(&path));
@@ -192,17 +195,29 @@ impl Disks {
             }
             Some(_) | None => {}
         }
-        let (volume, found) =
+        let (volume, _) =
             Volume::open(disk, layout, VolumeIndex(index as u16), config.reserve_bytes.0)
                 .map_err(failed)?;
         let volume = Arc::new(volume);
         let storage = Storage::of(&volume);
         storage.packs.configure(config.small_log_bytes.0, seams.random.next_u64());
-        if found.is_none() {
-            old_log::discard(&volume)
-                .map_err(|cause| format!("cannot remove an old small-block log: {cause}"))?;
+        let damaged = volume.layout().damaged();
+        if keys.machine().is_some() && volume.disk().list(&damaged).is_ok_and(|it| !it.is_empty()) {
+            return Err(format!(
+                "{} has former data, which would not be encrypted; delete it",
+                damaged.display()
+            ));
         }
-        volume.adopt(identity).map_err(failed)?;
+        keys.unlock(&volume)?;
+        check_works(&volume)?;
+        format(&volume, identity, keys).map_err(failed)?;
+        volume.maintain_key(keys).map_err(|cause| cause.to_string())?;
+        if volume.encryption.awaits_recovery_key() {
+            return Err(
+                "it is encrypted, and the namenode has not sent a recovery key yet; try again"
+                    .to_owned(),
+            );
+        }
         let content = scan(&storage).map_err(|cause| format!("cannot list it: {cause}"))?;
         if !content.replicas.is_empty() || !content.open.is_empty() {
             return Err(

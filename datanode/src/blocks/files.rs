@@ -76,7 +76,8 @@ impl ReplicaFiles {
         let path = |kind| self.path(place, &name, kind);
         // The sidecar comes first, because a rewrite replaces it last.
         // A deferred sync may be renaming the sidecar concurrently, so try its final name too.
-        let open = |kind| Sidecar::open(self.volume.disk(), &path(kind), key, replica.length);
+        let open =
+            |kind| Sidecar::open(self.volume.sealing_disk(), &path(kind), key, replica.length);
         let sidecar = match open(FileKind::side_of(replica.state)) {
             Err(StoreError::Disk { source, .. })
                 if source.kind() == io::ErrorKind::NotFound
@@ -98,9 +99,9 @@ impl ReplicaFiles {
         let sidecar = sidecar?;
         // A file of exactly the block's length is plain, even if its new sidecar is not in place yet.
         if found > replica.length
-            && let Some(slots) = sidecar.slots()?
+            && let Some(placements) = sidecar.placements()?
         {
-            data = data.layered(slots, replica.length);
+            data = data.layered(&placements, replica.length);
         }
         let Replica { length, volume, .. } = replica;
         Ok(OpenReplica { key, length, data, data_path, volume, sidecar })
@@ -147,14 +148,15 @@ impl ReplicaFiles {
     /// Returns whether the data file has bytes after the replica's `length`.
     pub(super) fn has_tail(&self, key: ReplicaKey, length: u64) -> io::Result<bool> {
         let path = self.path(Place::Blocks, &ReplicaName::whole(key, length), FileKind::Data);
-        Ok(self.volume.disk().file_bytes(&path)? > Some(length))
+        let stored = self.volume.disk().file_bytes(&path)?;
+        Ok(stored > Some(length + self.volume.encryption.header_bytes(FileKind::Data)))
     }
 
     /// Truncates the data file to the replica's `length`, unless it has another name or is layered.
     pub(super) fn cut_tail(&self, key: ReplicaKey, length: u64) -> io::Result<()> {
         let volume = &self.volume;
         let path = |kind| self.path(Place::Blocks, &ReplicaName::whole(key, length), kind);
-        if volume.disk().file_bytes(&path(FileKind::Side))? != Some(sidecar_bytes(length)) {
+        if volume.sealing_disk().file_bytes(&path(FileKind::Side))? != Some(sidecar_bytes(length)) {
             return Ok(());
         }
         let file = ReplicaData::open(volume, &path(FileKind::Data), OpenMode::Write)?;
@@ -335,7 +337,7 @@ impl ReplicaFiles {
         let file = |place, kind| self.path(place, name, kind);
         let aside = file(Place::Writing, FileKind::Side);
         let unsynced = file(Place::Blocks, FileKind::UnsyncedSide);
-        let renamed = create_replacing(&self.volume, &aside).and_then(|side| {
+        let renamed = create_replacing(self.volume.sealing_disk(), &aside).and_then(|side| {
             side.write_all_at(sidecar, 0)?;
             side.sync_data()?;
             disk.rename(

@@ -13,7 +13,7 @@ use std::io;
 use doldam_runtime::disk::{read_file_bounded, write_file_durably};
 
 use super::format::version_file::{
-    DirectoryIdentity, LAYOUT_VERSION, PACKS_VERSION, VERSION_FILE_BYTES,
+    DirectoryIdentity, LAYERS_VERSION, PACKS_VERSION, VERSION_FILE_BYTES,
 };
 use super::volume::Volume;
 
@@ -26,7 +26,7 @@ pub(super) fn allow_packs(volume: &Volume) -> io::Result<()> {
 /// Raises the layout version, so that no earlier release takes a layered replica for a corrupt one.
 pub(super) fn allow_layers(volume: &Volume) -> io::Result<()> {
     let mut durable = volume.layout_version.lock();
-    if *durable < LAYOUT_VERSION { raise(volume, LAYOUT_VERSION, &mut durable) } else { Ok(()) }
+    if *durable < LAYERS_VERSION { raise(volume, LAYERS_VERSION, &mut durable) } else { Ok(()) }
 }
 
 /// Makes the layout version at least `version`, and syncs the directory.

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use doldam_runtime::disk::{DiskFile, OpenMode};
+use doldam_runtime::encryption::Cipher;
 use doldam_runtime::tasks::with_causes;
 use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
@@ -49,7 +50,7 @@ struct Table {
     packs: BTreeMap<NonZeroU32, Pack>,
     /// The highest number that a pack has had.
     last_number: u32,
-    /// The salt of the packs that this process creates.
+    /// The salt of the plain packs that this process creates.
     salt: u64,
     /// The size at which a pack is sealed, if new replicas are packed.
     size: Option<NonZeroU32>,
@@ -138,6 +139,10 @@ impl Packs {
         if let Some(pack) = self.table.lock().packs.get_mut(&number) {
             change(&mut pack.usage);
         }
+    }
+
+    fn cipher(&self, name: &PackName) -> Option<Cipher> {
+        self.volume.encryption.key().map(|key| name.cipher(key))
     }
 
     fn path(&self, name: &PackName, kind: PackFile) -> PathBuf {

@@ -1,5 +1,5 @@
-//! Datanode start-up: identifies the data directories, builds the replica inventory from their files, and finishes
-//! operations that a crash interrupted.
+//! Datanode start-up: builds the replica inventory from the files of a data directory, and finishes operations that a
+//! crash interrupted.
 //!
 //! Start-up reads no replica file, because file names and the indexes of packs have all that the inventory needs.
 //! [`startup_plan`](crate::engine::startup_plan) decides how to handle each replica's files, and this module carries
@@ -8,23 +8,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use doldam_proto::id::{ClusterId, Generation, NodeUuid};
+use doldam_proto::id::Generation;
 use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
-use doldam_runtime::Seams;
-use tracing::{info, warn};
+use tracing::warn;
 
-use super::directories::KnownDirectories;
-use super::format::layout::{FileKind, Layout, ReplicaName};
-use super::format::sidecar::{layered_sidecar_bytes, sidecar_bytes};
-use super::format::version_file::DirectoryIdentity;
+use super::format::layout::{FileKind, ReplicaName};
+use super::format::sidecar::{is_layered_sidecar, sidecar_bytes};
 use super::migrate::old_log;
 use super::pack::load::Loader;
 use super::storage::Storage;
-use super::volume::{DirectoryError, Volume};
+use super::volume::Volume;
 use super::write::hashes_file::HashesFile;
-use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
+use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::{Found, Place, StartupState, plan};
 
 /// The result of scanning one data directory.
@@ -87,105 +83,6 @@ struct Entry {
     kind: FileKind,
     bytes: u64,
     link_id: Option<u64>,
-}
-
-/// The path of a data directory, and the reason why it cannot be used.
-pub(crate) type Refused = (PathBuf, DirectoryError);
-
-/// Like [`open_layouts`], with the default layout and automatic formatting.
-#[cfg(test)]
-pub(crate) fn open_directories(
-    seams: &Seams,
-    dirs: &[PathBuf],
-    reserve_bytes: u64,
-) -> Result<(Vec<Arc<Volume>>, DirectoryIdentity), Refused> {
-    open_layouts(seams, dirs.iter().cloned().map(Layout::new), reserve_bytes, true)
-}
-
-/// Opens the data directories and assigns them to one datanode, which gets a new identity if all are empty.
-///
-/// A directory whose disk is broken or [missing](super::directories) is skipped and reported as failed.
-///
-/// # Errors
-///
-/// Returns the first directory that is unusable for another reason, or that belongs to another datanode or cluster. If
-/// all directories have failed, returns the first one.
-pub(crate) fn open_layouts(
-    seams: &Seams,
-    layouts: impl IntoIterator<Item = Layout>,
-    reserve_bytes: u64,
-    auto_format: bool,
-) -> Result<(Vec<Arc<Volume>>, DirectoryIdentity), Refused> {
-    let layouts: Vec<Layout> = layouts.into_iter().collect();
-    let known = KnownDirectories::read(&*seams.disk, &layouts);
-    let mut opened = Vec::new();
-    for (layout, index) in layouts.into_iter().zip(0..) {
-        let disk = Arc::clone(&seams.disk);
-        let index = VolumeIndex(index);
-        let stand_in = Arc::clone(&disk);
-        if let Some(why) = known.why_missing(&*disk, &layout, auto_format) {
-            opened.push((Volume::missing(disk, layout, index, why), None));
-            continue;
-        }
-        opened.push(match Volume::open(disk, layout.clone(), index, reserve_bytes) {
-            Ok(volume) => volume,
-            Err(cause) if cause.is_broken_disk() => {
-                (Volume::broken(stand_in, layout, index, &cause), None)
-            }
-            Err(cause) => return Err((layout.root().to_owned(), cause)),
-        });
-    }
-    let mut node: Option<NodeUuid> = None;
-    let mut cluster: Option<ClusterId> = None;
-    for (volume, identity) in &opened {
-        let Some(identity) = identity else { continue };
-        let refused = |cause| (volume.layout().root().to_owned(), cause);
-        let expected = *node.get_or_insert(identity.node);
-        if expected != identity.node {
-            return Err(refused(DirectoryError::OtherNode { expected, found: identity.node }));
-        }
-        if let Some(found) = identity.cluster {
-            let expected = *cluster.get_or_insert(found);
-            if expected != found {
-                return Err(refused(DirectoryError::OtherCluster { expected, found }));
-            }
-        }
-    }
-    let node = node.unwrap_or_else(|| NodeUuid(seams.random.next_id()));
-    let identity = DirectoryIdentity { node, cluster };
-    let mut volumes = Vec::new();
-    for (volume, found) in opened {
-        if found != Some(identity) && !volume.has_failed() {
-            let root = volume.layout().root().to_owned();
-            info!(directory = %root.display(), node = %identity.node, "setting up a data directory");
-            let discarded = if found.is_none() { old_log::discard(&volume) } else { Ok(()) };
-            let discarded =
-                discarded.map_err(DirectoryError::io("removing an old small-block log"));
-            match discarded.and_then(|()| volume.adopt(&identity)) {
-                Err(cause) if cause.is_broken_disk() => volume.give_up(&cause),
-                adopted => adopted.map_err(|cause| (root, cause))?,
-            }
-        }
-        volumes.push(Arc::new(volume));
-    }
-    known.record(&volumes);
-    require_one(&volumes)?;
-    Ok((volumes, identity))
-}
-
-/// Checks that at least one data directory works.
-///
-/// # Errors
-///
-/// If all have failed, returns the first directory and the cause of its failure.
-pub(crate) fn require_one(volumes: &[Arc<Volume>]) -> Result<(), Refused> {
-    let Some(first) = volumes.first() else { return Ok(()) };
-    match first.failure() {
-        Some(why) if volumes.iter().all(|volume| volume.has_failed()) => {
-            Err((first.layout().root().to_owned(), DirectoryError::AllFailed { why }))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Loads a data directory's packs, lists its files, finishes operations that a crash interrupted, and
@@ -261,7 +158,8 @@ fn list(
             scan.unknown.push(path);
             continue;
         };
-        let entry = Entry { name, kind, bytes: entry.bytes, link_id: entry.link_id };
+        let bytes = entry.bytes.saturating_sub(volume.encryption.header_bytes(kind));
+        let entry = Entry { name, kind, bytes, link_id: entry.link_id };
         let (found, entries) = match kind {
             FileKind::Copy => {
                 // Discard an unfinished re-replication, which can simply be repeated.
@@ -385,7 +283,7 @@ fn settle_published(storage: &Storage, key: ReplicaKey, files: &Files, scan: &mu
     };
     let length = data.name.length.unwrap_or_default();
     let expected = sidecar_bytes(length);
-    let is_layered = side.bytes == layered_sidecar_bytes(length);
+    let is_layered = is_layered_sidecar(side.bytes, length);
     // The data file may be longer than the replica, because an append continues in the same file.
     let damage = if data.bytes < length {
         Some(format!("its data file has {} bytes instead of {length}", data.bytes))

@@ -2,7 +2,9 @@
 //! replicas.
 
 mod denial;
+pub(crate) mod encryption;
 mod file_system;
+pub(crate) mod identity;
 pub(crate) mod pacing;
 pub(crate) mod service;
 
@@ -15,21 +17,21 @@ use std::time::Duration;
 use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::{
     DirLock, Disk, OpenMode, Space, Usage, create_dir_durably, make_private, read_file_bounded,
-    write_file_durably,
 };
+use doldam_runtime::encryption::MachineKeyError;
 use doldam_runtime::recent::SyncLatency;
 use parking_lot::Mutex;
 use tracing::error;
 
 use self::denial::{Denied, explained};
+use self::encryption::Encryption;
 use self::file_system::fits_replica;
+use self::identity::read_version;
 use self::pacing::DiskPacer;
 use self::service::Service;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
-use super::format::version_file::{
-    DirectoryIdentity, PACKS_VERSION, VERSION_FILE_BYTES, VersionFileError,
-};
+use super::format::version_file::{DirectoryIdentity, VERSION_FILE_BYTES, VersionFileError};
 use super::{StoreError, is_directory_failure};
 use crate::engine::replica::VolumeIndex;
 use crate::engine::scrub_plan::ScrubPosition;
@@ -62,6 +64,18 @@ pub enum DirectoryError {
          datanode, or start the datanode without this directory"
     )]
     NoVersion,
+    /// The directory is encrypted, and has no usable copy of its own key.
+    #[error(
+        "the directory is encrypted, but its files KEY and KEY.copy {0}; restore one of this directory's, or empty it \
+         once its blocks are re-replicated"
+    )]
+    NoKey(&'static str),
+    /// Neither the machine key nor a recovery key unlocks the directory.
+    #[error("it is locked: {0}; restore that key, and restart the datanode")]
+    Locked(String),
+    /// The machine key cannot wrap the key of a new directory.
+    #[error(transparent)]
+    MachineKey(#[from] MachineKeyError),
     /// The directory belongs to a different datanode than the other data directories.
     #[error("the directory belongs to datanode {found}, but the others belong to {expected}")]
     OtherNode {
@@ -102,6 +116,7 @@ impl DirectoryError {
             Self::Io { source, .. } => {
                 is_directory_failure(source) && !wrong.contains(&source.kind())
             }
+            Self::NoKey(_) => true,
             _ => false,
         }
     }
@@ -139,6 +154,7 @@ pub(crate) struct Volume {
     /// Locked before the replica map and before `failure`.
     denied: Mutex<Denied>,
     pub(crate) service: Service,
+    pub(crate) encryption: Encryption,
     /// The lock on the directory, or `None` if the directory could not be opened or has been drained.
     lock: Mutex<Option<DirLock>>,
 }
@@ -165,7 +181,8 @@ impl Volume {
             io::ErrorKind::WouldBlock => DirectoryError::InUse,
             _ => failed("locking the directory", &root.join("LOCK"), source),
         })?;
-        let identity = read_identity(&*disk, &layout)?;
+        let found = read_version(&*disk, &layout)?;
+        let encryption = Encryption::read(&*disk, &layout, found)?;
         make_private(&*disk, root);
         let file_system_id =
             disk.file_system_id(root).map_err(DirectoryError::io("identifying its file system"))?;
@@ -173,11 +190,12 @@ impl Volume {
             file_system_id,
             lock: Mutex::new(Some(lock)),
             service: Service::read(&*disk, &layout),
+            encryption,
             ..Self::of(disk, layout, index, reserve_bytes)
         };
         volume.space(); // Fill the cached usage, so that it is valid before the first periodic query.
         volume.log_reserve();
-        Ok((volume, identity))
+        Ok((volume, found.map(|(identity, _)| identity)))
     }
 
     /// Creates a placeholder for a data directory whose disk is broken. It has no replicas, accepts none, and is
@@ -225,37 +243,19 @@ impl Volume {
             failure: Mutex::new(None),
             denied: Mutex::default(),
             service: Service::default(),
+            encryption: Encryption::default(),
             lock: Mutex::default(),
         }
     }
 
-    /// Marks the data directory as failed because of an I/O error at start-up.
+    /// Marks the data directory as failed because of an error at start-up.
     pub(crate) fn give_up(&self, cause: &DirectoryError) {
-        if let DirectoryError::Io { during, source } = cause {
-            self.fail(during, self.layout.root(), source);
+        match cause {
+            DirectoryError::Io { during, source } => self.fail(during, self.layout.root(), source),
+            other => {
+                self.fail("opening it", self.layout.root(), &io::Error::other(other.to_string()));
+            }
         }
-    }
-
-    /// Formats the data directory for `identity`: durably creates its subdirectories and writes its `VERSION` file.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory cannot be written.
-    pub(crate) fn adopt(&self, identity: &DirectoryIdentity) -> Result<(), DirectoryError> {
-        // Create the subdirectories before the `VERSION` file, because that file implies that they exist.
-        for directory in self.layout.directories() {
-            self.disk
-                .create_dir_all(&directory)
-                .map_err(DirectoryError::io("creating its subdirectories"))?;
-        }
-        for directory in [self.layout.place(Place::Blocks), self.layout.root().to_owned()] {
-            self.disk.sync_dir(&directory).map_err(DirectoryError::io("syncing the directory"))?;
-        }
-        let written = self.disk.file_bytes(&self.layout.packs()).and_then(|packs| {
-            let version = identity.encode(if packs.is_some() { PACKS_VERSION } else { 1 });
-            write_file_durably(&*self.disk, &self.layout.version_file(), &version)
-        });
-        written.map_err(DirectoryError::io("writing the VERSION file"))
     }
 
     /// Returns this directory's position in the configured list of data directories.
@@ -290,7 +290,7 @@ impl Volume {
     pub(crate) fn seen_space(&self) -> Space {
         let promised = *self.writers_reserved_bytes.lock();
         let space = self.space_excluding(promised);
-        if self.lacks_inodes() || self.is_draining() {
+        if self.lacks_inodes() || self.is_draining() || self.encryption.is_excluded() {
             Space { available: 0, ..space }
         } else {
             space
@@ -541,45 +541,6 @@ impl Drop for Reservation {
         *self.volume.writers_reserved_bytes.lock() -= self.outstanding + self.sidecar;
         self.volume.writers.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-/// Reads the datanode and cluster that own the directory. Returns `None` if it is empty or does not exist.
-pub(super) fn read_identity(
-    disk: &dyn Disk,
-    layout: &Layout,
-) -> Result<Option<DirectoryIdentity>, DirectoryError> {
-    match read_file_bounded(disk, &layout.version_file(), 16 * VERSION_FILE_BYTES as u64) {
-        Ok(bytes) => Ok(Some(DirectoryIdentity::decode(&bytes)?)),
-        Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
-            Err(VersionFileError::NotOurs.into())
-        }
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
-            if holds_replicas(disk, layout)? {
-                Err(DirectoryError::NoVersion)
-            } else {
-                Ok(None)
-            }
-        }
-        Err(cause) => {
-            let source = explained(disk, layout.root(), &layout.version_file(), cause);
-            Err(DirectoryError::Io { during: "reading the VERSION file", source })
-        }
-    }
-}
-
-/// Returns whether any of the subdirectories for replicas contains a file.
-fn holds_replicas(disk: &dyn Disk, layout: &Layout) -> Result<bool, DirectoryError> {
-    for directory in layout.directories().into_iter().chain([layout.packs()]) {
-        match disk.list(&directory) {
-            Ok(entries) if entries.iter().any(|entry| !entry.is_dir) => return Ok(true),
-            Ok(_) => {}
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => {
-                return Err(DirectoryError::Io { during: "listing the directory", source });
-            }
-        }
-    }
-    Ok(false)
 }
 
 #[cfg(test)]

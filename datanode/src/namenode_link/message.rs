@@ -146,6 +146,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
         sync_us: volume.recent_publish().micros(node.seams.clock.now()),
         denied_replicas,
         denial: shortened(denial),
+        encryption: volume.encryption.status().into(),
     }
 }
 

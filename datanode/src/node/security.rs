@@ -10,12 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use doldam_proto::id::{BlockId, NodeId};
+use doldam_proto::id::{BlockId, NodeId, NodeUuid};
 use doldam_proto::security::ServerRole;
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::{self, BlockKey, LoginRevocation, order};
 use doldam_runtime::Seams;
 use doldam_runtime::access::Mode;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::disk::Disk;
+use doldam_runtime::encryption::KeyFile;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::net::Net;
 use doldam_runtime::security::secret_file::FileError;
@@ -26,6 +29,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
+use crate::blocks::volume::Volume;
 use crate::config::DatanodeConfig;
 use crate::node::Node;
 
@@ -64,7 +68,7 @@ pub(crate) struct Security {
     pub(crate) secure_net: Arc<dyn Net>,
     /// Whether the datanode has a certificate or a join token. If so, it never connects to a namenode without TLS.
     is_secured: bool,
-    tokens: TokenSource,
+    pub(crate) tokens: TokenSource,
     keys: Mutex<Option<Arc<Keys>>>,
     granted: Notify,
     key_wanted: Notify,
@@ -72,13 +76,13 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Loads the key and certificate, if any, from the working data directories `dirs`. It blocks on disk I/O.
-    pub(crate) fn open(
+    /// Loads the key and certificate, if any, from the usable ones of the data directories. It blocks on disk I/O.
+    pub(crate) fn open<'a>(
         config: &DatanodeConfig,
         seams: &Seams,
-        dirs: &[PathBuf],
+        volumes: impl Iterator<Item = &'a Arc<Volume>>,
     ) -> Result<Self, FileError> {
-        let identity = Arc::new(Identity::open(Arc::clone(&seams.disk), dirs)?);
+        let identity = Arc::new(Identity::open_in(identity_dirs(volumes))?);
         let tokens = TokenSource::new(
             &seams.disk,
             config.join_token.as_ref(),
@@ -94,6 +98,28 @@ impl Security {
             key_wanted: Notify::new(),
             copy_tokens: Mutex::default(),
         })
+    }
+
+    /// Returns the client with which the datanode `uuid` at `address` enrolls and syncs.
+    pub(crate) fn enrollment(
+        &self,
+        config: &DatanodeConfig,
+        seams: &Seams,
+        uuid: NodeUuid,
+        address: &str,
+    ) -> Enrollment {
+        let server = ServerDescription {
+            role: ServerRole::Datanode,
+            address: address.to_owned(),
+            node_uuid: uuid.to_bytes(),
+            host_names: Vec::new(),
+        };
+        Enrollment::new(
+            Arc::clone(&self.identity),
+            Arc::clone(&seams.net),
+            server,
+            &config.namenodes,
+        )
     }
 
     /// Which requests must authenticate.
@@ -138,6 +164,14 @@ impl Security {
     }
 }
 
+/// Returns the directories among `volumes` that can hold a copy of the identity, which encrypted ones seal.
+pub(crate) fn identity_dirs<'a>(
+    volumes: impl Iterator<Item = &'a Arc<Volume>>,
+) -> Vec<(Arc<dyn Disk>, PathBuf)> {
+    let usable = volumes.filter(|volume| !volume.has_failed() && !volume.encryption.is_locked());
+    usable.map(|it| (Arc::clone(it.shared_sealing_disk()), it.layout().root().to_owned())).collect()
+}
+
 impl Node {
     /// Returns the network for connections to namenodes: TLS if the datanode is secured, and plain otherwise.
     pub(crate) fn namenode_net(&self) -> Arc<dyn Net> {
@@ -149,6 +183,24 @@ impl Node {
     }
 }
 
+/// Enrolls or syncs once. Restored metadata may know only the key that this datanode lost with its machine key, so an
+/// encrypted directory then proves that it may replace that.
+async fn refresh(node: &Node, enrollment: &mut Enrollment) -> Result<wire::Grant, EnrollError> {
+    let (tokens, cluster) = (&node.security.tokens, node.membership.cluster());
+    let refreshed = enrollment.refresh_from(tokens, cluster).await;
+    if !matches!(refreshed, Err(EnrollError::Refused(_))) {
+        return refreshed;
+    }
+    let file_of =
+        |volume: &Arc<Volume>| volume.encryption.key_file().filter(KeyFile::is_recoverable);
+    let Some(file) = node.store.disks.all().find_map(file_of) else { return refreshed };
+    let keys = Some(file.message().clone());
+    enrollment.locked = Some(wire::LockedDirectory { keys, unless_revoked: tokens.is_watched() });
+    let again = enrollment.refresh_from(tokens, cluster).await;
+    enrollment.locked = None;
+    again.or(refreshed)
+}
+
 /// Enrolls if necessary, and then keeps the certificate and the keys current. On an unsecured cluster it does nothing.
 ///
 /// It returns only if the datanode has no certificate and cannot get one.
@@ -157,14 +209,9 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
     if !security.is_secured {
         return std::future::pending().await;
     }
-    let server = ServerDescription {
-        role: ServerRole::Datanode,
-        address: node.membership.address.clone(),
-        node_uuid: node.membership.uuid.to_bytes(),
-        host_names: Vec::new(),
-    };
-    let (identity, plain) = (Arc::clone(&security.identity), Arc::clone(&node.seams.net));
-    let mut enrollment = Enrollment::new(identity, plain, server, &node.config.namenodes);
+    let uuid = node.membership.uuid;
+    let mut enrollment =
+        security.enrollment(&node.config, &node.seams, uuid, &node.membership.address);
     let mut logged_at: Option<Uptime> = None;
     loop {
         let had_certificate = security.identity.certificate().is_some();
@@ -172,7 +219,8 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
             return EnrollError::Refused(why);
         }
         let reported = security.identity.report();
-        let refreshed = enrollment.refresh_from(&security.tokens, node.membership.cluster()).await;
+        enrollment.disk_keys = Some(node.disk_keys.report(uuid, node.store.disks.all()));
+        let refreshed = refresh(node, &mut enrollment).await;
         let now = node.seams.clock.now();
         let has_keys = security.keys.lock().is_some();
         match refreshed {
@@ -180,6 +228,13 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
                 info!(node = grant.node_id, "enrolled with the join token");
             }
             Ok(grant) => {
+                // No write is accepted before the first block token key, so none precedes this.
+                if grant.encryption() != Stage::Optional {
+                    node.store.disks.all().for_each(|volume| volume.encryption.require());
+                }
+                if let Some(disk_keys) = grant.disk_keys {
+                    node.disk_keys.accept(disk_keys);
+                }
                 let keys = Keys {
                     node: NodeId(grant.node_id),
                     blocks: grant.block_keys,

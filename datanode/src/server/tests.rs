@@ -40,7 +40,15 @@ async fn opened(dirs: &[&tempfile::TempDir]) -> Arc<BlockStore> {
 }
 
 async fn open_store_of(config: &DatanodeConfig) -> Arc<BlockStore> {
-    super::open_store(config, &Seams::system()).await.unwrap().0
+    try_open(config, &Seams::system()).await.unwrap()
+}
+
+async fn try_open(
+    config: &DatanodeConfig,
+    seams: &Seams,
+) -> Result<Arc<BlockStore>, DatanodeError> {
+    let (opened, _) = open_directories(config, seams).await?;
+    Ok(super::open_store(config, seams, opened, &Arc::new(DiskKeys::new(config, seams))).await?.0)
 }
 
 fn data_file(dir: &tempfile::TempDir, length: usize) -> PathBuf {
@@ -213,7 +221,7 @@ async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
         let path: &'static str = dead.clone().leak();
         disk.fail(operation, path, 5);
         let seams = Seams { disk: disk.handle(), ..Seams::system() };
-        let store = super::open_store(&config(&[&one, &two]), &seams).await.unwrap().0;
+        let store = try_open(&config(&[&one, &two]), &seams).await.unwrap();
         let failed: Vec<bool> = store.disks.volumes().iter().map(|it| it.has_failed()).collect();
         assert_eq!(failed, [false, true], "{operation:?}");
         assert!(store.replicas.verify(key(1), None).is_ok());
@@ -223,7 +231,7 @@ async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
     // If every data directory has failed, the datanode does not start.
     disk.fail(Operation::List, "blocks", 5);
     let seams = Seams { disk: disk.handle(), ..Seams::system() };
-    let refused = super::open_store(&config(&[&one, &two]), &seams).await.err().unwrap();
+    let refused = try_open(&config(&[&one, &two]), &seams).await.err().unwrap();
     let DatanodeError::Directory { source, .. } = refused else { panic!("{refused}") };
     assert!(matches!(source, DirectoryError::AllFailed { .. }), "{source}");
 }

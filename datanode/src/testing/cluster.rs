@@ -87,11 +87,12 @@ impl TestNode {
         let version = std::fs::read(dir.path().join("VERSION")).unwrap();
         let uuid = DirectoryIdentity::decode(&version).unwrap().node;
         let membership = Membership::new(uuid, address);
-        let security = Security::open(&config, &seams, &config.dirs).unwrap();
+        let security = Security::open(&config, &seams, store.disks.all()).unwrap();
         membership.join(CLUSTER, &seams.net, &security.secure_net, config.forwarding_deadlines());
         membership.register(NodeId(id));
         let node = Arc::new(Node {
             backup_lock: Arc::default(),
+            disk_keys: Arc::new(super::encrypted::keys()),
             limits: DescriptorLimits::new(&config, Budget::of_server()),
             streams: StreamSlots::new(&config),
             user_connections: Shares::new(config.connections_max),

@@ -5,17 +5,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_runtime::access::Mode;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::{run_blocking, with_causes};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::backups;
+use crate::blocks::disk_keys::NEEDS_SECURITY;
 pub(crate) use crate::blocks::disks::Origin;
 use crate::blocks::format::version_file::DirectoryIdentity;
 use crate::blocks::volume::Volume;
 use crate::blocks::volume::service::Obstacle;
 use crate::node::Node;
+use crate::node::security::identity_dirs;
+use crate::workers::key_keeper::until_recoverable;
 
 /// The pause between two passes over a draining directory.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,9 +49,19 @@ pub(crate) async fn add(
     origin: Origin,
 ) -> Result<Arc<Volume>, String> {
     let cluster = node.membership.cluster().ok_or("the datanode has not joined a cluster yet")?;
+    if node.disk_keys.machine().is_some() && node.security.mode() == Mode::Open {
+        return Err(NEEDS_SECURITY.to_owned());
+    }
     let identity = DirectoryIdentity { node: node.membership.uuid, cluster: Some(cluster) };
     let volume = change(node, move |node| {
-        node.store.disks.add_volume(path, origin, &identity, &node.config, &node.seams)
+        node.store.disks.add_volume(
+            path,
+            origin,
+            &identity,
+            &node.config,
+            &node.seams,
+            &node.disk_keys,
+        )
     })
     .await?;
     info!(directory = %volume.layout().root().display(), "a data directory is in service");
@@ -64,9 +78,9 @@ pub(crate) async fn drain(node: &Arc<Node>, path: PathBuf) -> Result<Arc<Volume>
 /// Keeps the datanode's private key in exactly the directories that are in service.
 async fn store_identity(node: &Node) -> Result<(), String> {
     let _alone = node.store.disks.changing.lock().await;
-    let serving = node.store.disks.all().filter(|volume| volume.takes_blocks());
-    let dirs: Vec<PathBuf> = serving.map(|volume| volume.layout().root().to_owned()).collect();
-    node.security.identity.move_to(&dirs).await.map_err(|failure| with_causes(&failure))
+    let serving = node.store.disks.all().filter(|volume| volume.is_in_service());
+    let dirs = identity_dirs(serving);
+    node.security.identity.move_to(dirs).await.map_err(|failure| with_causes(&failure))
 }
 
 /// Empties the draining directories until the server stops.
@@ -78,6 +92,7 @@ pub(crate) async fn drain_volumes(node: Arc<Node>) -> Result<(), Infallible> {
 async fn drain_volume(node: Arc<Node>, volume: Arc<Volume>) {
     let mut draining = volume.service.draining.subscribe();
     while draining.wait_for(|is_draining| *is_draining).await.is_ok() && !volume.has_failed() {
+        until_recoverable(&node).await;
         let obstacle =
             pass(&node, &volume).await.unwrap_or_else(|why| Obstacle { why, blocks: Vec::new() });
         *volume.service.obstacle.lock() =
@@ -153,7 +168,7 @@ async fn release(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<(), String> {
     store_identity(node).await?;
     let volume = Arc::clone(volume);
     change(node, move |node| {
-            if let Err(cause) = backups::remove_all(node, &volume) {
+            if let Err(cause) = backups::remove_all(&volume) {
                 warn!(directory = %volume.layout().root().display(), %cause, "cannot delete the metadata backups");
             }
             if node.store.release(&volume) {

@@ -12,6 +12,8 @@ image:
 # Use TLS and access keys. Without them, every pod that reaches the cluster can read and delete every file.
 # It cannot be changed after the installation.
 secure: true
+# On a secured cluster, encrypt new data volumes. Once it is on, it must stay on. See docs/encryption.md.
+encryption: true
 # Allow several namenodes, and several datanodes, on one machine. Use it only for trials.
 singleNode: false
 # Set it if Argo CD deploys the chart, or to read the output of `helm template`. Never apply that output with kubectl.

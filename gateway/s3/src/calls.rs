@@ -6,6 +6,7 @@ mod complete;
 mod copy;
 mod delete;
 mod download;
+mod encryption;
 mod keep_alive;
 mod listing;
 mod missing;
@@ -31,6 +32,7 @@ use doldam_proto::wire::{ContentTag, ObjectInfo, ObjectName};
 use doldam_runtime::shares::Share;
 use doldam_web::gateway::{Upload, holder};
 
+use self::encryption::Encryption;
 use crate::Gateway;
 use crate::auth::User;
 use crate::checksum::Requested;
@@ -91,6 +93,12 @@ impl<'a> Call<'a> {
     ) -> Reply {
         self.admit(operation)?;
         self.check_owner("x-amz-expected-bucket-owner", &self.name).await?;
+        let encryption = Encryption::of(&self);
+        encryption.admit(&self)?;
+        Ok(encryption.report(operation, self.dispatch(operation, form, body).await?))
+    }
+
+    async fn dispatch(self, operation: Operation, form: Option<Form>, body: &mut Body) -> Reply {
         match operation {
             Operation::ListBuckets => self.list_buckets().await,
             Operation::CreateBucket => self.create_bucket(body).await,
@@ -136,6 +144,11 @@ impl<'a> Call<'a> {
             Operation::GetBucketLifecycle => self.get_lifecycle().await,
             Operation::PutBucketLifecycle => Box::pin(self.set_lifecycle(Some(body))).await,
             Operation::DeleteBucketLifecycle => Box::pin(self.set_lifecycle(None)).await,
+            Operation::GetBucketEncryption
+            | Operation::PutBucketEncryption
+            | Operation::DeleteBucketEncryption => {
+                Box::pin(Encryption::of(&self).configure(&self, operation, body)).await
+            }
             Operation::GetBucketPolicy | Operation::GetBucketPolicyStatus => {
                 Box::pin(self.get_policy(operation)).await
             }

@@ -1,7 +1,7 @@
 //! Decides which operation a request asks for, and refuses the features of S3 that Doldam lacks.
 //!
 //! An ignored parameter or header could lose data. `PUT ?torrent` would overwrite the object, and an upload that asks
-//! for encryption would be stored without it.
+//! for encryption with its own key would be stored without that.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method};
@@ -37,7 +37,7 @@ operations! {
     GetBucketReplication GetBucketWebsite GetBucketLogging GetBucketNotification GetBucketAccelerate
     GetBucketRequestPayment GetBucketAbac GetBucketAnalytics GetBucketInventory GetBucketMetrics
     GetBucketIntelligentTiering GetObjectRetention GetObjectLegalHold PutObjectRetention PutObjectLegalHold
-    PutBucketVersioning PutObjectLockConfiguration
+    PutBucketVersioning PutObjectLockConfiguration PutBucketEncryption DeleteBucketEncryption
 }
 
 /// The parameters that select an operation that Doldam has, for some method.
@@ -46,6 +46,7 @@ const SELECTORS: &[&str] = &[
     "attributes",
     "cors",
     "delete",
+    "encryption",
     "legal-hold",
     "lifecycle",
     "location",
@@ -64,7 +65,6 @@ const MISSING_SELECTORS: &[&str] = &[
     "analytics",
     "annotation",
     "default-storage-class",
-    "encryption",
     "intelligent-tiering",
     "inventory",
     "logging",
@@ -101,8 +101,13 @@ const OF_CHANGES: &[&str] = &[
 
 /// The prefixes of the headers that ask for a missing feature, each with the values that do not.
 const MISSING_HEADERS: &[(&str, &[&str], &str)] = &[
-    ("x-amz-server-side-encryption", &[], "server-side encryption"),
-    ("x-amz-copy-source-server-side-encryption", &[], "server-side encryption"),
+    ("x-amz-server-side-encryption-bucket-key-enabled", &["true", "false"], "such a bucket key"),
+    ("x-amz-server-side-encryption-", &[], "server-side encryption with a KMS or a customer's key"),
+    (
+        "x-amz-copy-source-server-side-encryption",
+        &[],
+        "server-side encryption with a customer's key",
+    ),
     ("x-amz-grant-", &[], "S3's ACLs; use `doldam setfacl`"),
     ("x-amz-object-ownership", &["ObjectWriter"], "ownership controls"),
     ("x-amz-mfa", &[], "multi-factor authentication"),
@@ -170,6 +175,9 @@ impl Operation {
             (false, true, "GET", "lifecycle") => Self::GetBucketLifecycle,
             (false, true, "PUT", "lifecycle") => Self::PutBucketLifecycle,
             (false, true, "DELETE", "lifecycle") => Self::DeleteBucketLifecycle,
+            (false, true, "GET", "encryption") => Self::GetBucketEncryption,
+            (false, true, "PUT", "encryption") => Self::PutBucketEncryption,
+            (false, true, "DELETE", "encryption") => Self::DeleteBucketEncryption,
             (false, false, "GET", "acl") => Self::GetObjectAcl,
             (false, false, "PUT", "acl") => Self::PutObjectAcl,
             (false, false, "PUT", "") if query.has("partNumber") => {
@@ -232,7 +240,6 @@ impl Operation {
             (true, "policyStatus") => Self::GetBucketPolicyStatus,
             (true, "publicAccessBlock") => Self::GetPublicAccessBlock,
             (true, "ownershipControls") => Self::GetBucketOwnershipControls,
-            (true, "encryption") => Self::GetBucketEncryption,
             (true, "replication") => Self::GetBucketReplication,
             (true, "website") => Self::GetBucketWebsite,
             (true, "logging") => Self::GetBucketLogging,

@@ -170,6 +170,9 @@ fn action(operation: Operation) -> &'static str {
         Operation::GetObjectLockConfiguration => "GetBucketObjectLockConfiguration",
         Operation::PutObjectLockConfiguration => "PutBucketObjectLockConfiguration",
         Operation::GetBucketEncryption => "GetEncryptionConfiguration",
+        Operation::PutBucketEncryption | Operation::DeleteBucketEncryption => {
+            "PutEncryptionConfiguration"
+        }
         Operation::GetBucketReplication => "GetReplicationConfiguration",
         Operation::GetBucketAccelerate => "GetAccelerateConfiguration",
         Operation::GetBucketAnalytics => "GetAnalyticsConfiguration",
@@ -271,7 +274,7 @@ mod tests {
              GetBucketOwnershipControls GetBucketEncryption GetObjectLockConfiguration GetBucketReplication \
              GetBucketWebsite GetBucketLogging GetBucketNotification GetBucketAccelerate GetBucketRequestPayment \
              GetBucketAbac GetBucketAnalytics GetBucketInventory GetBucketMetrics GetBucketIntelligentTiering \
-             PutBucketVersioning PutObjectLockConfiguration",
+             PutBucketVersioning PutObjectLockConfiguration PutBucketEncryption DeleteBucketEncryption",
             "all",
         ),
         ("PutBucketLifecycle", ""),

@@ -109,7 +109,7 @@ public final class HadoopClient {
             case "write" -> write(fs, new Path(home), count);
             case "read" -> read(fs, new Path(home), count);
             case "pread" -> readRandomly(fs, new Path(home).getParent().suffix("/0"), count);
-            case "hflush" -> flush(fs, new Path(home), count);
+            case "hflush", "hsync" -> flush(fs, new Path(home), count, operation.equals("hsync"));
             default -> {
                 for (int index = 0; index < count; index++) {
                     check(call(operation, fs, home, index), operation + " in " + home);
@@ -190,11 +190,15 @@ public final class HadoopClient {
         }
     }
 
-    private static void flush(FileSystem fs, Path file, int count) throws IOException {
+    private static void flush(FileSystem fs, Path file, int count, boolean syncs) throws IOException {
         try (var out = fs.create(file, false)) {
             for (int index = 0; index < count; index++) {
                 out.write(RANDOM, index, RECORD_BYTES);
-                out.hflush();
+                if (syncs) {
+                    out.hsync();
+                } else {
+                    out.hflush();
+                }
             }
         }
         check(fs.getFileStatus(file).getLen() == (long) count * RECORD_BYTES, "hflush of " + file);

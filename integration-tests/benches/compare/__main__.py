@@ -38,6 +38,7 @@ import availability  # noqa: E402
 import baseline  # noqa: E402
 import document  # noqa: E402
 import elsewhere  # noqa: E402
+import encryption  # noqa: E402
 import erasure  # noqa: E402
 import excerpt  # noqa: E402
 import failover  # noqa: E402
@@ -153,7 +154,7 @@ def room_to_stream(folder, options):
 def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
     copies = COPIES_MAX // 2 if options.high_availability or options.failover or options.security else COPIES_MAX
-    if options.erasure or options.mount or options.python:
+    if options.erasure or options.mount or options.python or options.encryption:
         copies = 8
     free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
@@ -289,6 +290,7 @@ def measure_mode(bench: Bench, started: list) -> None:
         "mount": lambda: mount.Mounts(bench, started).measure(),
         "python": lambda: python.Python(bench, started).measure(),
         "erasure": lambda: erasure.Erasure(bench, started).measure(),
+        "encryption": lambda: encryption.Encryption(bench, started).measure(),
         "security": lambda: security.Security(bench, started).measure(),
     }
     mode = MODES[bench.place.name]
@@ -381,7 +383,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     is_large, is_group = options.large_files, options.high_availability
     if mode_name(options) in MODES:
         mode = f"--{mode_name(options)}"
-        unused = ("systems", "peers") if options.security or options.failover else ()
+        unused = ("systems", "peers") if options.security or options.encryption or options.failover else ()
         unused += ("systems", "peers", "baseline") if options.python else ("library",)
         unused += () if options.small_files or options.s3 else ("http_load",)
         for name in ("also_in_memory", "resume", "systems" if is_group else "namespace", *unused):
@@ -404,7 +406,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if options.hadoop:
         parts = hadoop.PARTS
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
-    modules = {it.__name__: it for it in (production, security, s3, mount, python, erasure, failover)}
+    modules = {it.__name__: it for it in (production, security, encryption, s3, mount, python, erasure, failover)}
     modules["small-files"] = small
     if module := modules.get(mode_name(options)):
         parts = module.PARTS
@@ -446,6 +448,7 @@ def arguments():
     modes.add_argument("--python", action="store_true", help="compare the Python package with s3fs and hdfs-native")
     modes.add_argument("--erasure", action="store_true", help="compare erasure coding with that of HDFS")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
+    modes.add_argument("--encryption", action="store_true", help="compare encrypted data directories with plain ones")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of the peers in this directory")
     parser.add_argument("--kdc", metavar="FILE", help="start and stop the KDC of --production with this script")
     parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 3; --full: 5)")
@@ -468,6 +471,7 @@ def arguments():
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
         f"production: {', '.join(production.PARTS)}; "
         f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}; "
+        f"encryption: {', '.join(encryption.PARTS)}; "
         f"mount: {', '.join(mount.PARTS)}; Python: {', '.join(python.PARTS)}; "
         f"small files: {', '.join(small.PARTS)}; S3: {', '.join(s3.PARTS)}; erasure: {', '.join(erasure.PARTS)}",
     )
@@ -496,7 +500,7 @@ def arguments():
     )
     group = parser.add_argument_group("options of the high-availability mode")
     group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")
-    group = parser.add_argument_group("comparison with another build, in any mode but --python")
+    group = parser.add_argument_group("comparison with another build, in any mode but --python and --encryption")
     group.add_argument("--baseline", metavar="FILE", help="compare with this other Doldam binary")
     group.add_argument("--baseline-name", metavar="TEXT", help="describe the baseline so (default: its version)")
     group = parser.add_argument_group("options of the full comparison")

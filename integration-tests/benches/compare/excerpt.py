@@ -20,16 +20,18 @@ ROWS = {
     "python": r".",
     "erasure": r"^Disk|^Read,|^Rebuild|^Conversion|^`(read|write)",
     "security": r"/s\)",
+    "encryption": r"/s\)",
 }
 """By mode: a pattern for the rows to show, whose labels end with their unit."""
 
-RATIOS_ONLY = ("high-availability", "security")
+RATIOS_ONLY = ("high-availability", "security", "encryption")
 """These modes repeat the workloads of others, so they show no absolute figures and no units."""
 
 HIDDEN_COLUMNS = {
     "hadoop": r"CPU s, .*",
     "high-availability": r"Three members|Lone namenode|HDFS",
     "security": r"(Secured|Open)( `hdfs://`)?|`swebhdfs://`",
+    "encryption": r"Encrypted|Plain",
 }
 
 COMMON_CONDITIONS = [

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import availability_tables as availability
+import encryption
 import erasure
 import failover_tables as failover
 import hadoop_tables as hadoop
@@ -42,5 +43,6 @@ MODES = {
     "python": Mode(python.has_figures, python.published, python.details),
     "erasure": Mode(erasure.has_figures, erasure.published, erasure.details),
     "security": Mode(security.has_figures, security.published, security.details),
+    "encryption": Mode(encryption.has_figures, encryption.published, encryption.details),
 }
 """By the name of the mode's option, tables and JSON file."""

@@ -70,6 +70,8 @@ class SecuredGroup(Doldam):
         self.admin = [self.program, "--credentials", credentials]
         for index, address in enumerate(others, 1):
             self._join("namenode", f"{self.home}/namenode{index}", address, "--join", first)
+        # A baseline may not know this variable.
+        self.env["DOLDAM_DISK_KEY_FILE"] = f"{self.home}/system/disk.key"
         for directory in self.data_folders():
             self._join("datanode", directory, f"127.0.0.1:{machine.free_port()}")
         machine.wait_until(f"{self.name} is in service", self._is_in_service, pause=0.2)

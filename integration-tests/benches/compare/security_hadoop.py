@@ -32,7 +32,7 @@ class Route:
         return threads * count / self.java.request(operation, f"{self.url}/{path}", threads, count, "shared")
 
 
-def _log_in(cluster: Doldam, http: str) -> str:
+def log_in(cluster: Doldam, http: str) -> str:
     """Writes the user's site files, token and trust store, and returns their directory."""
     sites, store = f"{cluster.home}/sites", f"{cluster.home}/truststore.jks"
     options = ["--with-token", "--http-port", http.split(":")[1], "--output", sites]
@@ -47,7 +47,7 @@ def _log_in(cluster: Doldam, http: str) -> str:
 
 def start_routes(rounds: Rounds, secured: Doldam, http: str, opened: Doldam) -> list[Route]:
     """Starts the three clients of one build."""
-    bench, environment, sites = rounds.bench, install(), _log_in(secured, http)
+    bench, environment, sites = rounds.bench, install(), log_in(secured, http)
     routes = []
     for name, cluster, url in (
         (secured.name, secured, f"hdfs://{secured.env['DOLDAM_NAMENODE']}/bench/hdfs"),

@@ -24,6 +24,7 @@ doldam-sim: a whole cluster under one seed
   --hadoop BOOL  run with (true) or without (false) Hadoop clients; by default the seed decides
   --mixed        run the mixed workload: all features, an administrator, and power failures after a writer dies
   --secured      with --mixed: add Kerberos logins and delegation tokens; such a run does not replay exactly
+  --encrypted    like --secured, and the datanodes encrypt their data directories
   --fault NAME   replace the seed's mix of faults by this kind
   --pattern NAME inject only this pattern of faults into a group of namenodes
   --limits WHICH shrink no limit (normal), all (tiny), or the one with this name; by default the seed decides
@@ -65,6 +66,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             "--only-automatic-work" => asked.options.only_automatic_work = true,
             "--mixed" => asked.options.mixed = true,
             "--secured" => asked.options.secured = true,
+            "--encrypted" => (asked.options.secured, asked.options.encrypted) = (true, true),
             "--hadoop" => asked.options.hadoop = Some(words.next()?.parse().ok()?),
             "--plain" => asked.options = asked.options.plain(),
             "--shared-hosts" => asked.options.shares_hosts = Some(words.next()?.parse().ok()?),

@@ -37,6 +37,7 @@ pub struct Layout {
     pub(super) datanode_dirs: Vec<Vec<PathBuf>>,
     pub(super) network: Option<Network>,
     pub(super) is_secure: bool,
+    pub(super) is_encrypted: bool,
 }
 
 impl Layout {
@@ -55,6 +56,7 @@ impl Layout {
             datanode_dirs: Vec::new(),
             network: None,
             is_secure: false,
+            is_encrypted: false,
         }
     }
 
@@ -103,6 +105,11 @@ impl Layout {
     pub fn secure(mut self) -> Self {
         self.is_secure = true;
         self
+    }
+
+    /// Secures the cluster, and gives each datanode its own [machine key](super::Cluster::machine_key).
+    pub fn encrypted(self) -> Self {
+        Self { is_encrypted: true, ..self.secure() }
     }
 
     /// Sets the namenode's data directory.

@@ -65,6 +65,11 @@ impl Cluster {
         self.doldam_ok(&["admin", "join-token", "--role", role]).trim().to_owned()
     }
 
+    /// Returns the path of the machine key of datanode `index`.
+    pub fn machine_key(&self, index: usize) -> PathBuf {
+        self.folder().join(format!("system-{index}/disk.key"))
+    }
+
     pub(super) async fn connect(&self) -> Result<Client, ClientError> {
         match self.own_credentials() {
             Some(credentials) => self.client_with(credentials).await,

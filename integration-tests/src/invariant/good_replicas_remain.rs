@@ -94,7 +94,7 @@ fn files_of(world: &World, server: &Server, block: &Block) -> Vec<(u64, bool)> {
     let mut files = Vec::new();
     each_replica(world, server, |found| {
         if found.name == name {
-            files.push((found.file.version().0, is_block(&found.bytes(), block)));
+            files.push((found.file().version().0, is_block(&found.bytes(), block)));
         }
     });
     files

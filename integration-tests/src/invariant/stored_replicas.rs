@@ -10,6 +10,7 @@ use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::limits::GROUP_BYTES;
 
+use super::contents::{Contents, each_file};
 use crate::simulation::disk::Seen;
 use crate::simulation::world::{Server, World};
 
@@ -44,7 +45,7 @@ pub struct KnownPack {
 pub(super) struct Found<'a> {
     /// `BLOCK_GENERATION_LENGTH`, or `BLOCK_GENERATION@OFFSET` for an open block.
     pub(super) name: &'a str,
-    pub(super) file: &'a Seen<'a>,
+    contents: &'a Contents<'a>,
     pub(super) packed: Option<&'a PackedReplica>,
     end: u64,
     /// The bytes of a layered replica, which are not in order in its file.
@@ -57,8 +58,12 @@ impl Found<'_> {
         u64::from_str_radix(self.name.get(..16)?, 16).ok().map(BlockId)
     }
 
+    pub(super) fn file(&self) -> &Seen<'_> {
+        self.contents.stored
+    }
+
     pub(super) fn is_durable(&self) -> bool {
-        self.file.is_durable(self.end)
+        self.contents.is_durable(self.end)
     }
 
     pub(super) fn bytes(&self) -> Vec<u8> {
@@ -66,7 +71,7 @@ impl Found<'_> {
             return bytes.clone();
         }
         let start = self.packed.map_or(0, |packed| packed.data.start);
-        self.file.bytes(self.end).get(start..).unwrap_or_default().to_vec()
+        self.contents.bytes(self.end).get(start..).unwrap_or_default().to_vec()
     }
 }
 
@@ -95,17 +100,21 @@ pub fn replica_copies(world: &World) -> BTreeMap<String, Vec<Copy>> {
     let mut copies: BTreeMap<String, Vec<Copy>> = BTreeMap::new();
     let (contents, servers) = (world.contents.borrow(), world.servers.borrow());
     for (index, server) in servers.iter().enumerate().filter(|(_, it)| it.is_datanode()) {
-        each_replica(world, server, |&Found { name, file, packed, end, hash, .. }| {
-            copies.entry(name.to_owned()).or_default().push(Copy {
-                server: index,
-                path: file.path(),
-                file: file.version().0,
-                record: packed.map(|packed| packed.header as u64..end),
-                hash,
-                is_good: contents.is_block(&hash) && packed.is_none_or(|it| !it.is_quarantined),
-                is_durable: file.is_durable(end),
-            });
-        });
+        each_replica(
+            world,
+            server,
+            |&Found { name, contents: file, packed, end, hash, .. }| {
+                copies.entry(name.to_owned()).or_default().push(Copy {
+                    server: index,
+                    path: file.stored.path(),
+                    file: file.stored.version().0,
+                    record: packed.map(|packed| packed.header as u64..end),
+                    hash,
+                    is_good: contents.is_block(&hash) && packed.is_none_or(|it| !it.is_quarantined),
+                    is_durable: file.is_durable(end),
+                });
+            },
+        );
     }
     copies
 }
@@ -115,49 +124,79 @@ pub(super) fn each_replica(world: &World, server: &Server, mut see: impl FnMut(&
     read_packs(world, server);
     let slots = read_slots(server);
     let (mut hashes, packs) = (world.hashes.borrow_mut(), world.packs.borrow());
-    server.machine.each_file(is_in(&["blocks", "quarantine", "packs"]), |file| {
+    each_file(server, is_in(&["blocks", "quarantine", "packs"]), |contents| {
+        let file = contents.stored;
         if let Some(name) = file.name.strip_suffix(".data") {
             // Take the length from the name, because an append may have added bytes after the replica's end.
             let end = name.rsplit('_').next().and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
-            if file.length() > end
+            if contents.length() > end
                 && let Some(slots) = slots.get(&file.path().with_extension("side"))
             {
-                let (mut all, group) = (file.bytes(u64::MAX), GROUP_BYTES as usize);
-                let used = slots.iter().max().map_or(0, |last| (last + 1) * group);
+                let group = GROUP_BYTES as usize;
+                let changed = slots.iter().filter(|it| it.nonce != 0);
+                let extents: Vec<_> =
+                    changed.map(|it| (it.start, it.start + group, it.nonce)).collect();
+                let mut all = contents.bytes_with(u64::MAX, &extents);
+                let used = slots.iter().map(|it| it.start + group).max().unwrap_or(0);
                 all.resize(used, 0);
-                let groups = slots.iter().flat_map(|slot| &all[slot * group..][..group]);
+                let groups = slots.iter().flat_map(|slot| &all[slot.start..][..group]);
                 let bytes: Vec<u8> = groups.copied().take(end as usize).collect();
                 let (hash, end) = (blake3::hash(&bytes), used as u64);
-                return see(&Found { name, file, packed: None, end, layered: Some(bytes), hash });
+                return see(&Found {
+                    name,
+                    contents,
+                    packed: None,
+                    end,
+                    layered: Some(bytes),
+                    hash,
+                });
             }
             let (id, version) = file.version();
             let known = hashes.entry((id, version, end));
-            let hash = *known.or_insert_with(|| blake3::hash(&file.bytes(end)));
-            see(&Found { name, file, packed: None, end, layered: None, hash });
+            let hash = *known.or_insert_with(|| blake3::hash(&contents.bytes(end)));
+            see(&Found { name, contents, packed: None, end, layered: None, hash });
         } else if let Some(pack) = file.name.strip_suffix(".pack").and_then(|it| packs.get(it)) {
             for (name, packed, hash) in &pack.replicas {
                 let end = packed.data.end as u64;
-                see(&Found { name, file, packed: Some(packed), end, layered: None, hash: *hash });
+                see(&Found {
+                    name,
+                    contents,
+                    packed: Some(packed),
+                    end,
+                    layered: None,
+                    hash: *hash,
+                });
             }
         }
     });
 }
 
+/// Where a group of a layered replica starts in its file, and any nonce of its own.
+struct Slot {
+    start: usize,
+    nonce: u64,
+}
+
 /// Returns the slots in the sidecars of layered replicas. They follow a header and a tree over the groups.
-fn read_slots(server: &Server) -> BTreeMap<PathBuf, Vec<usize>> {
+fn read_slots(server: &Server) -> BTreeMap<PathBuf, Vec<Slot>> {
     let mut slots = BTreeMap::new();
-    server.machine.each_file(is_in(&["blocks", "quarantine"]), |file| {
-        let length = file.name.strip_suffix(".side").and_then(|name| name.rsplit('_').next());
+    each_file(server, is_in(&["blocks", "quarantine"]), |file| {
+        let length =
+            file.stored.name.strip_suffix(".side").and_then(|name| name.rsplit('_').next());
         let Some(length) = length.and_then(|it| it.parse::<u64>().ok()) else { return };
         let groups = length.div_ceil(GROUP_BYTES);
         let start = 96 + 64 * groups;
-        if file.length() == start + 4 * groups {
+        if [start + 4 * groups, start + 12 * groups].contains(&file.length()) {
             let bytes = file.bytes(u64::MAX);
-            let numbers = bytes[start as usize..].as_chunks().0.iter();
-            // A flipped bit must not make the replica huge.
+            let (numbers, nonces) = bytes[start as usize..].split_at(4 * groups as usize);
+            let slot = |(index, number): (usize, &[u8; 4])| Slot {
+                // A flipped bit must not make the replica huge.
+                start: u32::from_le_bytes(*number).min(999) as usize * GROUP_BYTES as usize,
+                nonce: nonces.as_chunks().0.get(index).copied().map_or(0, u64::from_le_bytes),
+            };
             slots.insert(
-                file.path(),
-                numbers.map(|it| u32::from_le_bytes(*it).min(999) as usize).collect(),
+                file.stored.path(),
+                numbers.as_chunks().0.iter().enumerate().map(slot).collect(),
             );
         }
     });
@@ -166,10 +205,10 @@ fn read_slots(server: &Server) -> BTreeMap<PathBuf, Vec<usize>> {
 
 /// Calls `see` for each open block of a datanode.
 pub(super) fn each_open_block(server: &Server, mut see: impl FnMut(&Found<'_>)) {
-    server.machine.each_file(is_in(&["writing"]), |file| {
-        if let Some(name) = file.name.strip_suffix(".data") {
-            let hash = blake3::hash(&file.bytes(u64::MAX));
-            see(&Found { name, file, packed: None, end: u64::MAX, layered: None, hash });
+    each_file(server, is_in(&["writing"]), |contents| {
+        if let Some(name) = contents.stored.name.strip_suffix(".data") {
+            let hash = blake3::hash(&contents.bytes(u64::MAX));
+            see(&Found { name, contents, packed: None, end: u64::MAX, layered: None, hash });
         }
     });
 }
@@ -188,15 +227,19 @@ fn read_packs(world: &World, server: &Server) {
         }
         let names = ["pack", "index", "marks"].map(|extension| format!("{stem}.{extension}"));
         let mut files: [Vec<u8>; 3] = Default::default();
-        server.machine.each_file(is_in(&["packs"]), |file| {
-            if let Some(kind) = names.iter().position(|name| name == file.name) {
-                files[kind] = file.bytes(u64::MAX);
+        let mut data = Vec::new();
+        each_file(server, is_in(&["packs"]), |file| {
+            if let Some(kind) = names.iter().position(|name| name == file.stored.name) {
+                files[kind] = file.stored.bytes(u64::MAX);
+            }
+            if names[0] == file.stored.name {
+                data = file.bytes(u64::MAX);
             }
         });
         let [records, index, marks] = &files;
         let replicas = inspect::pack(&names[0], records, index, marks).into_iter().map(|it| {
             let name = replica_name(it.block, it.generation, it.data.len() as u64);
-            let hash = blake3::hash(records.get(it.data.clone()).unwrap_or_default());
+            let hash = blake3::hash(data.get(it.data.clone()).unwrap_or_default());
             (name, it, hash)
         });
         packs.insert(stem, KnownPack { versions, replicas: replicas.collect() });

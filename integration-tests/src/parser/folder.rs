@@ -6,6 +6,7 @@ use doldam_datanode::inspect;
 use doldam_namenode::directory::identity;
 use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::RealDisk;
+use doldam_runtime::encryption::KeyFile;
 
 use super::member::{self, member_version};
 use super::memory_folder::in_empty_dir;
@@ -20,6 +21,7 @@ const REPLICA_NAME: u8 = 3;
 /// `MEMBER_VERSION_LINES`, the harness appends a correct checksum line to the input.
 const MEMBER_VERSION_FILE: u8 = 4;
 const MEMBER_VERSION_LINES: u8 = 5;
+const KEY_FILE: u8 = 6;
 /// A flag in the first input byte that makes the harness write a correct checksum into the input. Otherwise random
 /// mutations would never pass the checksum test.
 const FIX_CHECKSUMS: u8 = 0x80;
@@ -39,6 +41,13 @@ pub fn folder_file(bytes: &[u8]) {
                 assert_eq!(NodeUuid::from_slice(&file[8..24]), Some(node));
                 let named = ClusterId::from_slice(&file[24..40]);
                 assert!(cluster.is_none() || cluster == named);
+            }
+        }
+        KEY_FILE => {
+            let message = [&file[..], blake3::hash(&file).as_bytes()].concat();
+            let framed = [b"DLDK", &(message.len() as u32).to_le_bytes(), &message[..]].concat();
+            for found in [file, framed].iter().filter_map(|bytes| KeyFile::decode(bytes)) {
+                assert_eq!(found.node().to_bytes(), found.message().node_uuid);
             }
         }
         SCRUB_FILE => {
@@ -99,5 +108,6 @@ pub(super) fn folder_file_seeds() -> Vec<Vec<u8>> {
         [vec![MEMBER_VERSION_FILE], member::with_checksum(member::VERSION.as_bytes())].concat(),
         text(MEMBER_VERSION_LINES, member::VERSION),
         text(MEMBER_VERSION_LINES, &member::VERSION.replace("state member", "state joining")),
+        text(KEY_FILE, "\n\x10datanode-uuid-16\x12\x07wrapped"),
     ]
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use doldam_client::Client;
 use doldam_namenode::backup::BackupReader;
-use doldam_namenode::datanode_backups::{Catalog, Source};
+use doldam_namenode::datanode_backups::{Catalog, DirectoryKeys, Source};
 use doldam_namenode::engine::tables::Table;
 use doldam_proto::FsError;
 use doldam_runtime::Seams;
@@ -55,7 +55,7 @@ pub(super) async fn check(world: &World, client: &Client) -> Result<(), Violatio
 
 async fn find_change(seams: &Seams, datanode: &str) -> Result<(), String> {
     let sources = vec![Source::Datanode(datanode.to_owned())];
-    let catalog = Catalog::search(seams.clone(), sources, None).await;
+    let catalog = Catalog::search(seams.clone(), sources, None, DirectoryKeys::default()).await;
     let catalog = catalog.map_err(|cause| with_causes(&cause))?;
     let is_held = |copies: Vec<String>| copies.iter().any(|copy| copy == datanode);
     if catalog.backups().filter(|backup| is_held(backup.copies())).count() > HELD_MAX {

@@ -73,6 +73,8 @@ pub struct Mixed {
     pub has_cold_snapshot: Cell<bool>,
     /// The files that are converted before the faults.
     pub archive: erasure::Archive,
+    /// The keys of an encrypted run.
+    pub encryption: super::encryption::Encryption,
     /// The delegation tokens of a secured run.
     pub tokens: tokens::Tokens,
     grants: acls::Grants,

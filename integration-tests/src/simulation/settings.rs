@@ -38,6 +38,7 @@ pub(super) const SCRUB_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The cluster settings that are derived from the seed.
 #[derive(Debug, Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag of `doldam-sim`")]
 pub struct Settings {
     /// The number of datanodes.
     pub datanodes: usize,
@@ -58,6 +59,8 @@ pub struct Settings {
     pub is_mixed: bool,
     /// Whether it includes delegation [tokens](super::mixed::tokens).
     pub is_secured: bool,
+    /// Whether the datanodes have certificates, and encrypt.
+    pub is_encrypted: bool,
     /// If set, the only kind of fault that the schedule injects.
     pub fault: Option<FaultKind>,
     /// The lasting outages that follow the recovery.
@@ -101,6 +104,7 @@ impl Settings {
             has_hadoop: options.hadoop.unwrap_or(chance.below(2) == 0),
             is_mixed: options.mixed,
             is_secured: options.mixed && options.secured,
+            is_encrypted: options.mixed && options.secured && options.encrypted,
             fault: options.fault,
             outages: options.outages,
             group: GroupSettings::new(options),

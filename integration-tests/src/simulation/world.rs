@@ -487,7 +487,8 @@ impl World {
                 Ok(Some(namenode))
             }
             Role::Datanode(number) => {
-                let config = datanode_config(number, &self.settings);
+                let mut config = datanode_config(number, &self.settings);
+                super::encryption::configure(self, &mut config, &*seams.disk)?;
                 let started = doldam_datanode::run(config, seams, tasks).await;
                 started.map(|_| None).map_err(|cause| with_causes(&cause))
             }

@@ -19,13 +19,13 @@ use doldam_integration_tests::cluster::{Cluster, process, sandbox};
 use doldam_namenode::NamenodeConfig;
 use serde_json::Value;
 
-fn document(name: &str) -> String {
+pub(crate) fn document(name: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     fs::read_to_string(root.join(name)).unwrap()
 }
 
 /// Returns the fenced code blocks in `text` whose language is `language`.
-fn code(text: &str, language: &str) -> Vec<String> {
+pub(crate) fn code(text: &str, language: &str) -> Vec<String> {
     let mut blocks = Vec::new();
     let mut block: Option<String> = None;
     for line in text.lines() {

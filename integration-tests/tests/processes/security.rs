@@ -6,6 +6,7 @@ mod blocks;
 mod calls;
 mod conversion;
 mod doctor;
+mod encryption;
 mod gateways;
 mod hadoop_tokens;
 mod history;

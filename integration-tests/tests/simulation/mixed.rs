@@ -46,6 +46,32 @@ fn delegation_tokens_last_as_promised_in_the_mixed_workload() {
     assert!(has_all, "{verdicts:?}");
 }
 
+fn encrypted(seed: u64, namenodes: usize) -> Options {
+    Options { secured: true, encrypted: true, ..mixed(seed, namenodes) }
+}
+
+#[test]
+#[ignore = "does not replay exactly; `.ci/full long` runs it"]
+fn encrypted_datanodes_keep_all_promises_and_use_no_keystream_twice() {
+    for (seed, namenodes) in [(1, 1), (2, 3), (3, 1), (4, 3)] {
+        let run = run(encrypted(seed, namenodes));
+        assert_keeps_promises(&run);
+        assert!(run.result.unwrap().encrypted_bytes > 1 << 20);
+    }
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn writing_that_resumes_without_a_new_nonce_is_found() {
+    let without =
+        |seed| run(Options { without: Some(Safeguard::FreshNonce), ..encrypted(seed, 1) }).result;
+    assert!(
+        SEEDS
+            .map(without)
+            .any(|result| format!("{result:?}").contains("a keystream is used twice"))
+    );
+}
+
 /// Asserts that a run without `safeguard` has a violation whose description contains one of `signs`.
 fn assert_missed(safeguard: Safeguard, signs: &[&str]) {
     for seed in SEEDS {

@@ -6,9 +6,10 @@
 use std::io;
 use std::path::Path;
 
-use doldam_proto::wire::KeyringRecord;
+use doldam_proto::wire::{KeyringRecord, SecurityRecord};
 use doldam_runtime::Seams;
 use doldam_runtime::disk::{Disk, create_dir_durably, make_private};
+use doldam_runtime::encryption::RecoveryKeys;
 use doldam_runtime::security::secret_file;
 use tracing::warn;
 
@@ -47,22 +48,42 @@ pub fn verify_with_key(
     cluster_key: &Path,
 ) -> Result<BackupInfo, BackupError> {
     let saved: KeyringRecord = secret_file::read_existing(disk, cluster_key)?;
+    let (info, record) = security_record(disk, path)?;
+    if !has_key(&saved, record.secrets.map(|secrets| secrets.cluster_key)) {
+        return Err(BackupError::WrongKey { path: cluster_key.to_owned() });
+    }
+    Ok(info)
+}
+
+/// Returns the keys that unlock data directories from the file at `path`, which is a saved cluster key or a backup.
+///
+/// # Errors
+/// If the file is neither, or is damaged.
+pub fn recovery_keys(disk: &dyn Disk, path: &Path) -> Result<RecoveryKeys, BackupError> {
+    match security_record(disk, path) {
+        Err(BackupError::NotABackup { .. }) => {
+            let saved: KeyringRecord = secret_file::read_existing(disk, path)?;
+            Ok(RecoveryKeys::of_cluster_keys(&saved.keys))
+        }
+        read => Ok(RecoveryKeys(read?.1.disks.unwrap_or_default().recovery_keys)),
+    }
+}
+
+/// Verifies a backup. The record is empty for an open cluster.
+fn security_record(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<(BackupInfo, SecurityRecord), BackupError> {
     let mut reader = BackupReader::open(disk, path)?;
-    let mut needed = None;
+    let mut found = None;
     read_all(&mut reader, &|_bytes| (), |records| {
         for (table, key, value) in records {
-            if let Some(record) =
-                security::recognize(table, &key, value).map_err(StartError::from)?
-            {
-                needed = record.secrets.map(|secrets| secrets.cluster_key);
-            }
+            found =
+                security::recognize(table, &key, value).map_err(StartError::from)?.or(found.take());
         }
         Ok(())
     })?;
-    if !has_key(&saved, needed) {
-        return Err(BackupError::WrongKey { path: cluster_key.to_owned() });
-    }
-    Ok(reader.info())
+    Ok((reader.info(), found.unwrap_or_default()))
 }
 
 fn has_key(record: &KeyringRecord, needed: Option<u64>) -> bool {

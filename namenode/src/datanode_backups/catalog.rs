@@ -14,6 +14,8 @@ use doldam_proto::wire::backup_operation::Kind;
 use doldam_proto::wire::{BackupDescriptor, BackupRequest, ShelvedBackup};
 use doldam_runtime::Seams;
 use doldam_runtime::backups::{BackupSink, BackupSource, Shelf, on_disk, rank};
+use doldam_runtime::disk::Disk;
+use doldam_runtime::encryption::{EncryptedDisk, KeyFile, MachineKey, RecoveryKeys};
 use doldam_runtime::net::{BoxFuture, Net};
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::tasks::with_causes;
@@ -52,6 +54,9 @@ pub enum CatalogError {
     /// The cluster key is of another cluster, or was saved before a rotation.
     #[error("the cluster key does not fit the backup on {0}")]
     WrongKey(String),
+    /// The data directory is encrypted, and no key that was given unlocks it.
+    #[error("{} is encrypted, and {why}", .0.display(), why = .1)]
+    Locked(PathBuf, String),
     /// The sources belong to these two clusters.
     #[error("the datanodes belong to different clusters: {0} and {1}")]
     SeveralClusters(ClusterId, ClusterId),
@@ -113,10 +118,20 @@ impl std::fmt::Debug for Place {
     }
 }
 
+/// What unlocks encrypted data directories, besides the cluster key.
+#[derive(Debug, Clone, Default)]
+pub struct DirectoryKeys {
+    /// The key of their machine.
+    pub machine: Option<MachineKey>,
+    /// The keys from an earlier backup.
+    pub recovery: RecoveryKeys,
+}
+
 /// The backups that a search has found.
 pub struct Catalog {
     seams: Seams,
     keyring: Option<Keyring>,
+    disk_keys: DirectoryKeys,
     cluster: Option<ClusterId>,
     backups: BTreeMap<(u64, u64), FoundBackup>,
     /// The advertised addresses of the datanodes that were contacted or read.
@@ -125,7 +140,8 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Searches `sources`, and then the datanodes that hold the backups which they know of.
+    /// Searches `sources`, and then the datanodes that hold the backups which they know of. Any key
+    /// that fits unlocks an encrypted directory.
     ///
     /// # Errors
     /// If `cluster_key` cannot be read, or the sources belong to different clusters.
@@ -133,12 +149,14 @@ impl Catalog {
         seams: Seams,
         sources: Vec<Source>,
         cluster_key: Option<PathBuf>,
+        disk_keys: DirectoryKeys,
     ) -> BoxFuture<'static, Result<Self, CatalogError>> {
         Box::pin(async move {
             let keyring = cluster_key.map(|path| Keyring::read(&seams, &path)).transpose()?;
             let mut catalog = Self {
                 seams,
                 keyring,
+                disk_keys,
                 cluster: None,
                 backups: BTreeMap::new(),
                 visited: BTreeSet::new(),
@@ -248,7 +266,8 @@ impl Catalog {
         let address = match source {
             Source::Datanode(address) => address,
             Source::Directory(dir) => {
-                let shelf = Shelf::new(Arc::clone(&self.seams.disk), dir);
+                let shelf = Shelf::new(Arc::clone(&self.seams.disk), dir)
+                    .with_files(self.unlock(dir).await?);
                 let place = Place::Local(shelf.clone());
                 let listed = on_disk(move || shelf.list()).await;
                 return Ok((place.clone(), listed.map_err(|cause| unreadable(&place, &cause))?));
@@ -258,6 +277,29 @@ impl Catalog {
         let net = self.net_to(address, cluster).await?;
         let listed = Link::query(&*net, address, cluster, Kind::List(BackupRequest {})).await?;
         Ok((Place::Remote { address: address.clone(), cluster, net }, listed.backups))
+    }
+
+    /// Returns the view of the disk through which the backups in the data directory `dir` can be read.
+    async fn unlock(&self, dir: &Path) -> Result<Arc<dyn Disk>, CatalogError> {
+        let (seams, path) = (self.seams.clone(), dir.to_owned());
+        let DirectoryKeys { machine, mut recovery } = self.disk_keys.clone();
+        recovery.0.extend(self.keyring.iter().flat_map(|keyring| keyring.recovery_keys().0));
+        let unlocked = on_disk(move || {
+            let Some(file) = KeyFile::read(&*seams.disk, &path)? else { return Ok(Ok(seams.disk)) };
+            let key = match (file.recover(&recovery.for_node(file.node()), &seams.random), machine)
+            {
+                (Some(key), _) => Ok(key),
+                (None, Some(machine)) => {
+                    file.unlock(&machine, &seams.random).map_err(|it| it.to_string())
+                }
+                (None, None) if recovery.0.is_empty() => Err("no key was given".to_owned()),
+                (None, None) => Err("the given key does not fit".to_owned()),
+            };
+            Ok(key.map(|key| EncryptedDisk::over(&seams.disk, &key)))
+        });
+        let unusable =
+            |cause| CatalogError::Unusable(format!("cannot read {}/KEY: {cause}", dir.display()));
+        unlocked.await.map_err(unusable)?.map_err(|why| CatalogError::Locked(dir.to_owned(), why))
     }
 
     /// Returns a network on which the datanode at `address` accepts requests about its backups.
@@ -308,7 +350,7 @@ impl Catalog {
             |cause| CatalogError::Unusable(format!("cannot write {}: {cause}", path.display()));
         _ = self.seams.disk.remove_file(path); // Creating the file fails if it still exists.
         let mut sink = BackupSink::create(&self.seams.disk, path).await.map_err(unwritable)?;
-        let mut pieces = Pieces::open(&self.seams, copy).await?;
+        let mut pieces = Pieces::open(copy).await?;
         while sink.bytes() < descriptor.bytes {
             let piece = pieces.next(place).await?;
             if piece.is_empty() {
@@ -337,14 +379,14 @@ enum Pieces {
 }
 
 impl Pieces {
-    async fn open(seams: &Seams, copy: &Copy) -> Result<Self, CatalogError> {
+    async fn open(copy: &Copy) -> Result<Self, CatalogError> {
         Ok(match &copy.place {
             Place::Remote { address, cluster, net } => {
                 let read = Kind::Read(copy.descriptor.clone());
                 Self::Remote(Box::new(Link::open(&**net, address, *cluster, read).await?))
             }
             Place::Local(shelf) => {
-                let source = BackupSource::open(&seams.disk, shelf.file(&copy.descriptor)).await;
+                let source = BackupSource::open(shelf.files(), shelf.file(&copy.descriptor)).await;
                 Self::Local(source.map_err(|cause| unreadable(&copy.place, &cause))?)
             }
         })

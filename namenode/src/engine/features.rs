@@ -7,7 +7,8 @@
 
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::object_command::Change as ObjectChange;
-use doldam_proto::wire::{EntryCommand, ObjectCommand, entry_command};
+use doldam_proto::wire::security_command::Change as SecurityChange;
+use doldam_proto::wire::{EntryCommand, ObjectCommand, SecurityCommand, entry_command};
 
 use super::records::meta;
 use super::tables::{StoreError, Tables};
@@ -58,6 +59,9 @@ pub(crate) fn required_level(change: &Change) -> (Level, &'static str) {
         Change::Object(command) if has_versions(command) => (Level::SafeDefaults, "S3 versioning"),
         Change::SetNodeMode(command) if command.deletes_key => {
             (Level::SafeDefaults, "forgetting the datanodes of a scaled set")
+        }
+        Change::Security(SecurityCommand { change: Some(SecurityChange::Disks(_)) }) => {
+            (Level::SafeDefaults, "encryption at rest")
         }
         Change::NoteClock(_) => (Level::SafeDefaults, "the history of the wall clock"),
         Change::AgeHistory(_)

@@ -5,6 +5,7 @@ use doldam_proto::FsError;
 use doldam_proto::id::{ClusterId, NodeId};
 use doldam_proto::security::{ServerRole, check_host_names};
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::security_command::Change as SecurityChange;
 use doldam_proto::wire::{
     EnrollRequest, EnrollServer, Grant, SecurityCommand, SecurityRecord, ServerRecord, SyncRequest,
@@ -67,7 +68,7 @@ impl Security {
         join_token_hash: Bytes,
         request: EnrollRequest,
     ) -> Result<Grant, SecurityError> {
-        let EnrollRequest { public_key, address, node_uuid, host_names } = request;
+        let EnrollRequest { public_key, address, node_uuid, host_names, locked: _ } = request;
         check_description(&address, &host_names)?;
         if public_key.len() != 65 || public_key[0] != 4 {
             return Err(invalid("public_key", "expected an uncompressed P-256 point"));
@@ -102,6 +103,9 @@ impl Security {
         if request.report.as_ref().is_none_or(|it| it.cluster_keys.len() > 2 * keyring::KEYS_MAX) {
             return Err(invalid("report", "it is missing or too large"));
         }
+        if request.disk_keys.as_ref().is_some_and(|it| it.known.len() > 4 * keyring::KEYS_MAX) {
+            return Err(invalid("disk_keys", "it is too large"));
+        }
         let server = self.server(driver, key_id).await?;
         self.absences.note_call(key_id);
         if let Some(report) =
@@ -117,7 +121,23 @@ impl Security {
             let reported = ServerRecord { key_id, address, report, ..ServerRecord::default() };
             self.commit(driver, None, SecurityChange::UpdateServer(reported)).await?;
         }
-        self.grant(driver.cluster_id(), &self.record(driver).await?, &server, &request)
+        let record = self.record(driver).await?;
+        let mut grant = self.grant(driver.cluster_id(), &record, &server, &request)?;
+        match (server.role(), &request.disk_keys) {
+            (ServerRole::Datanode, Some(report)) if report.encrypts => {
+                let node = NodeId(server.node_id);
+                grant.disk_keys =
+                    Some(self.disk_keys.grant(self, driver, &record, node, report).await?);
+            }
+            (ServerRole::Datanode, None) if grant.encryption() == Stage::Complete => {
+                return Err(invalid(
+                    "datanode",
+                    "the cluster requires encryption, which its release lacks",
+                ));
+            }
+            _ => {}
+        }
+        Ok(grant)
     }
 
     async fn server(&self, driver: &Driver, key_id: &[u8]) -> Result<ServerRecord, FsError> {
@@ -153,6 +173,7 @@ impl Security {
             required: record.required,
             wall_ms: now_ms,
             node_id: server.node_id,
+            encryption: record.disks.as_ref().map_or(0, |disks| disks.stage),
             ..Grant::default()
         };
         match server.role() {

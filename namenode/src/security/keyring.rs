@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use doldam_proto::wire::{ClusterKey, KeyringRecord};
 use doldam_runtime::Seams;
+use doldam_runtime::encryption::RecoveryKeys;
 use doldam_runtime::security::secret_file::{self, FileError};
 use doldam_runtime::tasks::run_blocking;
 use parking_lot::Mutex;
@@ -56,6 +57,11 @@ impl Keyring {
 
     pub(crate) fn ids(&self) -> Vec<u64> {
         self.keys.lock().iter().map(|key| key.id).collect()
+    }
+
+    /// The keys that unlock data directories.
+    pub(crate) fn recovery_keys(&self) -> RecoveryKeys {
+        RecoveryKeys::of_cluster_keys(&self.keys.lock())
     }
 
     /// All keys except those in `known`.

@@ -48,13 +48,26 @@ pub fn rank(backup: &BackupDescriptor) -> (u64, u64) {
 #[derive(Clone)]
 pub struct Shelf {
     disk: Arc<dyn Disk>,
+    files: Arc<dyn Disk>,
     dir: PathBuf,
 }
 
 impl Shelf {
     /// Returns the shelf of `data_directory`, which need not exist.
     pub fn new(disk: Arc<dyn Disk>, data_directory: &Path) -> Self {
-        Self { disk, dir: data_directory.join(DIRECTORY) }
+        Self { files: Arc::clone(&disk), disk, dir: data_directory.join(DIRECTORY) }
+    }
+
+    /// Reads and writes the backup files through `files`, which may encrypt them. The records stay plain, so that a
+    /// machine that has lost its key still knows of its backups.
+    #[must_use]
+    pub fn with_files(self, files: Arc<dyn Disk>) -> Self {
+        Self { files, ..self }
+    }
+
+    /// Returns the view of the disk for the backup files.
+    pub fn files(&self) -> &Arc<dyn Disk> {
+        &self.files
     }
 
     /// Returns the shelf's directory.
@@ -82,7 +95,7 @@ impl Shelf {
                 warn!(file = %path.display(), "ignoring a corrupt file");
                 continue;
             };
-            let is_held = self.disk.file_bytes(&self.file(&backup))? == Some(backup.bytes);
+            let is_held = self.files.file_bytes(&self.file(&backup))? == Some(backup.bytes);
             listed.push(ShelvedBackup { backup: Some(backup), datanode, is_held });
         }
         Ok(listed)

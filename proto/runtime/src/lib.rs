@@ -28,6 +28,7 @@
 //! - [`descriptors`]: the file descriptor budget.
 //! - [`user`]: the operating system user that runs the process.
 //! - [`recent`]: a moving average of recent durations.
+//! - `encryption`: the ciphers and keys of encrypted data directories.
 //! - `pacing`: how many writers share one sync.
 //! - `printable`: escaping control characters in terminal output and logs.
 //! - `downloaded_link`: the mark of local symbolic links that came from the cluster.
@@ -50,6 +51,8 @@ pub mod connection;
 pub mod descriptors;
 pub mod disk;
 pub mod downloaded_link;
+#[cfg(feature = "server")]
+pub mod encryption;
 pub mod external_address;
 pub mod grpc;
 #[cfg(feature = "server")]

@@ -138,6 +138,8 @@ pub enum Safeguard {
     SyncLayers,
     /// A client that has lost its locks cannot commit.
     FenceLocks,
+    /// Writing to an encrypted file resumes with a new nonce.
+    FreshNonce,
 }
 
 impl Safeguard {
@@ -183,6 +185,7 @@ impl Safeguard {
         Self::CheckVersionGate,
         Self::SyncLayers,
         Self::FenceLocks,
+        Self::FreshNonce,
     ];
 }
 

@@ -135,6 +135,19 @@ impl Content {
         bytes
     }
 
+    /// Like [`to_vec`](Self::to_vec), for the bytes that the last sync has made durable.
+    pub(super) fn durable_to_vec(&self, length: u64) -> Vec<u8> {
+        let length = length.min(self.durable_bytes);
+        let pages =
+            (0..length.div_ceil(PAGE_BYTES as u64)).map(|page| self.durable_pages.get(&page));
+        let mut bytes = pages
+            .map(|page| page.map_or(ZERO_PAGE, |bytes| **bytes))
+            .collect::<Vec<_>>()
+            .into_flattened();
+        bytes.truncate(length as usize);
+        bytes
+    }
+
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> usize {
         let count = buffer.len().min(self.bytes.saturating_sub(offset) as usize);
         for (page, within, part) in spans(offset, count) {

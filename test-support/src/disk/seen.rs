@@ -34,6 +34,11 @@ impl Seen<'_> {
         self.content.to_vec(length)
     }
 
+    /// Like [`bytes`](Self::bytes), as of the last sync.
+    pub fn durable_bytes(&self, length: u64) -> Vec<u8> {
+        self.content.durable_to_vec(length)
+    }
+
     /// Returns whether the first `length` bytes would survive a power failure unchanged.
     pub fn is_durable(&self, length: u64) -> bool {
         self.content.is_durable_to(length)

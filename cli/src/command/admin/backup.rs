@@ -197,7 +197,8 @@ pub(crate) fn backup_error(error: BackupError) -> CommandError {
             return CommandError::Local { action, path, source };
         }
         BackupError::NotABackup { .. } => {
-            "specify a file written by `doldam admin backup` or by the namenode"
+            "specify a file written by `doldam admin backup` or by the namenode; one from an encrypted disk can only \
+             be restored, and needs its directory `backups` and the file KEY beside that"
         }
         BackupError::UnknownVersion { .. } => {
             "use the release of Doldam that wrote it, or a newer one"

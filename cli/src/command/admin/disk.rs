@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use doldam_client::{Client, ClusterStatus, DiskReport, DiskState};
+use doldam_client::{Client, ClusterStatus, DiskEncryption, DiskReport, DiskState};
 use serde::Serialize;
 
 use super::blockers;
@@ -73,6 +73,7 @@ fn state(disk: &DiskReport) -> String {
         DiskState::Drained => "drained, may be removed".to_owned(),
         DiskState::Failed => "FAILED".to_owned(),
         DiskState::Removed => "no longer in the datanode's settings".to_owned(),
+        _ if disk.encryption == DiskEncryption::Excluded => "takes no new replicas".to_owned(),
         _ => "in service".to_owned(),
     };
     disk.problem.iter().fold(state, |state, why| format!("{state}: {why}"))
@@ -131,11 +132,27 @@ fn list(session: &mut Session, status: ClusterStatus) -> CommandResult {
             used,
             available,
             grouped(disk.replicas),
+            match disk.encryption {
+                DiskEncryption::Encrypted => "encrypted",
+                DiskEncryption::Locked => "locked",
+                DiskEncryption::Unknown => "-",
+                _ => "plain",
+            }
+            .to_owned(),
             state(disk),
         ]
     });
-    let header =
-        ["id", "datanode", "directory", "capacity", "used", "available", "replicas", "state"];
+    let header = [
+        "id",
+        "datanode",
+        "directory",
+        "capacity",
+        "used",
+        "available",
+        "replicas",
+        "encryption",
+        "state",
+    ];
     session.output.text(&table(header, rows.collect(), &[0, 3, 4, 5, 6]))?;
     for file in status.blocking_files.iter().filter(|file| file.directory.is_some()) {
         session.output.text(&format!(

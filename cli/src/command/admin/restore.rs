@@ -5,10 +5,10 @@ pub(crate) mod datanodes;
 use std::fmt;
 use std::path::PathBuf;
 
-use doldam_namenode::backup::{KeyState, Restored, restore};
+use doldam_namenode::backup::{DOWNLOAD_NAME, KeyState, Restored, prepare_target, restore};
 use serde::Serialize;
 
-use self::datanodes::DatanodeArgs;
+use self::datanodes::{DatanodeArgs, Keys};
 use super::backup::{backup_error, in_thread, stream};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
@@ -37,9 +37,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "DIR", required_unless_present = "list")]
     dir: Option<PathBuf>,
 
-    /// Use this saved copy of a secured cluster's `security/cluster.key`, and install it in DIR.
-    #[arg(long, value_name = "FILE")]
-    cluster_key: Option<PathBuf>,
+    #[command(flatten)]
+    keys: Keys,
 
     #[command(flatten)]
     datanodes: DatanodeArgs,
@@ -77,9 +76,9 @@ impl fmt::Display for RestoredDirectoryRecord {
 /// # Errors
 /// Fails if no intact backup is found, or if the directory is not empty or cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResult {
-    let RestoreArgs { file, dir, cluster_key, datanodes } = args;
+    let RestoreArgs { file, dir, keys, datanodes } = args;
     let Some(dir) = dir.filter(|_| !datanodes.list) else {
-        return datanodes::list(session, &datanodes, cluster_key).await;
+        return datanodes::list(session, &datanodes, &keys).await;
     };
     let download;
     let file = match file {
@@ -87,13 +86,20 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
             download = stream::receive_in(session.seams.disk.as_ref(), &dir).await?;
             download.to_path_buf()
         }
+        Some(file) if let Some(from) = datanodes::encrypted_directory_of(session, &file) => {
+            prepare_target(session.seams.disk.as_ref(), &dir).map_err(backup_error)?;
+            download =
+                datanodes::decrypt(session, &from, &file, &keys, &dir.join(DOWNLOAD_NAME)).await?;
+            download.to_path_buf()
+        }
         Some(file) => file,
         None => {
-            download = datanodes::download(session, &datanodes, cluster_key.clone(), &dir).await?;
+            download = datanodes::download(session, &datanodes, &keys, &dir).await?;
             download.to_path_buf()
         }
     };
-    let Restored { info, key } = create_directory(session, file, dir.clone(), cluster_key).await?;
+    let Restored { info, key } =
+        create_directory(session, file, dir.clone(), keys.cluster_key).await?;
     if key == KeyState::Missing {
         session.messages.warn(&format!(
             "the cluster is secured: copy its cluster.key to {}, or start the namenode once with --reset-security, \

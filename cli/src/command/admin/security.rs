@@ -1,5 +1,6 @@
 //! `admin security`: shows and changes the mode, the keys and the servers of a secured cluster.
 
+pub(crate) mod encryption;
 pub(super) mod kerberos;
 mod status;
 
@@ -34,6 +35,12 @@ pub(crate) enum SecurityCommand {
     /// working, including Hadoop clients without a token.
     #[command(after_help = "Examples:\n  doldam admin security require")]
     Require,
+    /// Permanently keep new replicas off data directories that are not encrypted.
+    ///
+    /// It is refused while a datanode has no encrypted directory. Once all plain ones are drained, S3 accepts
+    /// and reports AES256. See docs/encryption.md.
+    #[command(after_help = "Examples:\n  doldam admin security require-encryption")]
+    RequireEncryption,
     /// Turn on a feature that is off by default.
     ///
     /// The options are for `kerberos`. Repeat the command to change them. An option that you omit keeps its value.
@@ -111,6 +118,21 @@ pub(crate) enum KeyChoice {
     Ca,
     /// Signs the tokens of Hadoop clients and S3 secrets. All existing ones stop working.
     CredentialKey,
+    /// Unlocks a machine's encrypted data directories. Each datanode replaces its own.
+    DiskKey,
+}
+
+impl KeyChoice {
+    /// Returns the action that rotates this key, and the key's name.
+    fn rotation(self) -> (SecurityAction, &'static str) {
+        match self {
+            Self::BlockKey => (SecurityAction::RotateBlockKey, "the block key"),
+            Self::ClusterKey => (SecurityAction::RotateClusterKey, "the cluster key"),
+            Self::Ca => (SecurityAction::RotateCa, "the CA"),
+            Self::CredentialKey => (SecurityAction::RotateCredentialKey, "the credential key"),
+            Self::DiskKey => (SecurityAction::RotateDiskKey, "the machine keys"),
+        }
+    }
 }
 
 /// An optional feature of a secured cluster.
@@ -188,25 +210,15 @@ pub(crate) async fn run(session: &mut Session, command: SecurityCommand) -> Comm
         SecurityCommand::Map { principals } => {
             return kerberos::map(session, &client, principals).await;
         }
-        SecurityCommand::Rotate { key: KeyChoice::CredentialKey } => {
-            (SecurityAction::RotateCredentialKey, "rotate", "the credential key")
-        }
+        SecurityCommand::RequireEncryption => return encryption::require(session, &client).await,
         SecurityCommand::Require => {
             (SecurityAction::Require, "require", "credentials for all connections")
         }
         SecurityCommand::RetireCa => (SecurityAction::RetireCa, "retire", "the old CA"),
-        SecurityCommand::Rotate { key: KeyChoice::BlockKey } => {
-            (SecurityAction::RotateBlockKey, "rotate", "the block key")
-        }
-        SecurityCommand::Rotate { key: KeyChoice::ClusterKey } => {
-            (SecurityAction::RotateClusterKey, "rotate", "the cluster key")
-        }
-        SecurityCommand::Rotate { key: KeyChoice::Ca } => {
-            (SecurityAction::RotateCa, "rotate", "the CA")
-        }
+        SecurityCommand::Rotate { key } => (key.rotation().0, "rotate", key.rotation().1),
     };
     client.change_security(action).await.map_err(explain(verb, object))?;
-    let status = await_servers(session, &client).await?;
+    let status = await_servers(session, &client, action).await?;
     session.output.ignore_closed_pipe();
     if session.output.is_json() {
         session.output.record(&SecurityRecord::new(status, kerberos::fetch(&client).await?))?;
@@ -264,7 +276,11 @@ async fn fetch(client: &Client) -> Result<SecurityStatus, CommandError> {
 
 /// Waits until all reachable namenodes and live datanodes have applied the latest security change. Offline servers
 /// apply it when they return.
-async fn await_servers(session: &Session, client: &Client) -> Result<SecurityStatus, CommandError> {
+async fn await_servers(
+    session: &Session,
+    client: &Client,
+    action: SecurityAction,
+) -> Result<SecurityStatus, CommandError> {
     let deadline = session.now() + FOLLOW_TIMEOUT;
     loop {
         let cluster = client.cluster_status().await.map_err(explain("query", "the cluster"))?;
@@ -279,7 +295,9 @@ async fn await_servers(session: &Session, client: &Client) -> Result<SecuritySta
             Some(id) => nodes.contains(&id),
             None => members.contains(&&it.address),
         });
-        let behind: Vec<&str> = behind.map(|server| server.address.as_str()).collect();
+        let unrotated = status.unrotated.iter().filter(|_| action == SecurityAction::RotateDiskKey);
+        let behind: Vec<&str> =
+            behind.map(|server| &server.address).chain(unrotated).map(String::as_str).collect();
         if behind.is_empty() {
             return Ok(status);
         }

@@ -69,6 +69,11 @@ pub(super) fn of_status(status: &SecurityStatus) -> Vec<Alarm> {
         ));
     }
     found.extend(of_certificates(status));
+    found.extend(listing(
+        "datanodes have not replaced their machine keys",
+        status.unrotated.iter().cloned(),
+        "read their logs; if a key file is read-only, put a new key in its first line",
+    ));
     if !status.exposed_keys.is_empty() {
         let keys = status.exposed_keys.iter().take(NAMES_MAX);
         let names: Vec<String> = keys.map(|key| format!("{} of {}", key.id, key.user)).collect();

@@ -13,11 +13,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_client::security::{JoinToken, ServerRole, User};
+use doldam_client::security::{Encryption, JoinToken, ServerRole, User};
 use doldam_client::{Client, ClientError};
 use doldam_proto::security::AccessKey;
 use doldam_proto::wire::KeyringRecord;
 use doldam_runtime::address::namenode_address;
+use doldam_runtime::encryption::MachineKey;
 use doldam_runtime::security::{Identity, pin_of, secret_file};
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
@@ -26,6 +27,7 @@ use tracing::{info, warn};
 
 use self::plan::{CLUSTER_KEY, CREDENTIALS, ClusterState, Data, TOKEN_LIFETIME, TOKEN_USES};
 use self::secret::Secret;
+use crate::command::admin::security::encryption::require_if_complete;
 use crate::error::CommandResult;
 use crate::exit_code::ExitCode;
 use crate::kubernetes::{Api, ApiArgs, parse_name};
@@ -58,6 +60,11 @@ pub(crate) struct PublishSecretsArgs {
     /// Fill the Secrets NAME-admin, NAME-namenode-token, NAME-datanode-token and NAME-gateway-token.
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     secret_prefix: String,
+
+    /// Also give the Secret NAME-disk-key a machine key if it has none. Encryption is then required as soon as no data
+    /// directory is plain.
+    #[arg(long)]
+    disk_key: bool,
 
     /// Exit as soon as the Secrets are up to date.
     #[arg(long)]
@@ -97,6 +104,7 @@ pub(crate) async fn run(session: &mut Session, args: PublishSecretsArgs) -> Comm
         api,
         dir: args.dir,
         prefix: args.secret_prefix,
+        has_disk_key: args.disk_key,
         own_key: None,
         own_tokens: BTreeMap::new(),
     };
@@ -111,6 +119,7 @@ struct Publisher<'a> {
     api: Api,
     dir: PathBuf,
     prefix: String,
+    has_disk_key: bool,
     /// The key that this process created last. Retries reuse it, because the cluster limits the number of keys.
     own_key: Option<AccessKey>,
     /// The same for the tokens.
@@ -161,6 +170,8 @@ impl Publisher<'_> {
         let key = self.admin_key(&client, &state, &admin).await;
         let usable = key.as_ref().ok().and_then(Option::as_ref);
         self.update(&admin, state.admin_changes(&admin.data, usable)).await?;
+        let encrypted =
+            if self.has_disk_key { self.publish_disk_key(&client, &state).await } else { Ok(()) };
         for (role, secret) in tokens {
             let token = match state.usable_token(role, &secret.data, self.own_tokens.get(&role)) {
                 Some(token) => token,
@@ -168,7 +179,22 @@ impl Publisher<'_> {
             };
             self.update(&secret, state.token_changes(&secret.data, &token)).await?;
         }
-        key.map(drop)
+        key.and(encrypted)
+    }
+
+    async fn publish_disk_key(
+        &mut self,
+        client: &Client,
+        state: &ClusterState,
+    ) -> Result<(), String> {
+        let secret =
+            Secret::get(&self.api, format!("{}-disk-key", self.prefix), state.cluster).await?;
+        let new = MachineKey::generate(&*self.session.seams.random);
+        self.update(&secret, state.disk_key_changes(&secret.data, new)).await?;
+        if state.encryption == Encryption::Optional {
+            require_if_complete(client).await.map_err(describe)?;
+        }
+        Ok(())
     }
 
     async fn observe(&self, client: &Client, identity: &Identity) -> Result<ClusterState, String> {
@@ -204,6 +230,7 @@ impl Publisher<'_> {
             admin_keys: keys.map(|key| key.id).collect(),
             is_admin_disabled,
             tokens: status.valid_join_tokens,
+            encryption: status.encryption,
         })
     }
 

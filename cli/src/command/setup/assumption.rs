@@ -91,11 +91,12 @@ pub(super) fn check(
         let shelf = shelf(session, &directory);
         for listed in shelf.list().unwrap_or_default() {
             let Some(backup) = listed.backup else { continue };
+            let file = shelf.file(&backup);
             // A datanode that has run since the restore also has the backups of the new history.
             let is_from_before = installed.is_none() || backup.history == restored.history;
             let is_own = ClusterId::from_slice(&backup.cluster_id) == plan.joins;
             if is_own && is_from_before && backup.number > restored.number {
-                newer.push((listed.is_held, shelf.file(&backup), backup));
+                newer.push((file.exists(), file, backup));
             }
         }
     }
@@ -116,7 +117,7 @@ pub(super) fn check(
         ),
         format!(
             "copy {place} to the restored machine, stop every namenode, and pass it to `doldam setup restore \
-             --backup`; {}",
+             --backup`. From an encrypted disk, copy all of `backups`, and the file KEY beside it; {}",
             how_to_drop()
         ),
     ))

@@ -18,7 +18,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::plan::{BACKUP_DIR, CONFIG, NAMENODE_DIR, Plan, RECORD, S3_DIR, Server, Stage};
+use super::plan::{
+    BACKUP_DIR, CONFIG, DATANODE_DIR, NAMENODE_DIR, Plan, RECORD, S3_DIR, Server, Stage,
+};
 use super::survey;
 use crate::config::ConfigFile;
 use crate::error::CommandError;
@@ -65,6 +67,7 @@ pub(super) async fn prepare(
     execute(Command::new("systemctl").arg("daemon-reload"), INSTALL)?;
     create_directory(session, "/etc/doldam", ROOT, 0o755)?;
     write(session, CONFIG, &plan.configuration(), ROOT, 0o644)?;
+    claim_directory(session, DATANODE_DIR, account)?;
     for directory in plan.data_directories() {
         claim_directory(session, &directory, account)?;
         run_as(account, &["datanode", "--prepare-dir", &directory])?;

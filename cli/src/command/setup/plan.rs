@@ -13,8 +13,11 @@ pub(super) const CONFIG: &str = "/etc/doldam/config.toml";
 /// The text of [`Plan::record`]. It is written before the first server starts, and forbids all formatting.
 pub(super) const RECORD: &str = "/etc/doldam/setup.done";
 pub(super) const CREDENTIALS: &str = "/etc/doldam/admin.credentials";
-pub(super) const NAMENODE_DIR: &str = "/var/lib/doldam-namenode";
+pub(crate) const NAMENODE_DIR: &str = "/var/lib/doldam-namenode";
 pub(super) const BACKUP_DIR: &str = "/var/backups/doldam";
+/// The datanode's own directory on the system disk, which has its machine key.
+pub(super) const DATANODE_DIR: &str = "/var/lib/doldam-datanode";
+pub(super) const DISK_KEY_NAME: &str = "disk.key";
 pub(super) const S3_DIR: &str = "/var/lib/doldam-s3";
 /// The settings in `deploy/config.toml`, the only ones that `setup` replaces.
 const SHIPPED: &str = "client.namenodes = ['127.0.0.1:8020']\n\
@@ -279,6 +282,12 @@ pub(super) fn data_directories(disks: &[String]) -> Vec<String> {
 /// Returns the host of `address` as [`parse_host`] does.
 pub(super) fn host_of(address: &str) -> String {
     doldam_proto::node::host_of(address).unwrap_or(address).trim_matches(['[', ']']).to_owned()
+}
+
+/// Returns the [`shared_settings`] with which every machine encrypts its new data directories.
+pub(super) fn encrypting_settings() -> toml::Table {
+    let file = format!("{DATANODE_DIR}/{DISK_KEY_NAME}");
+    toml::toml! { [datanode] disk_key_file = file }
 }
 
 /// Returns the settings of a configuration `file` that apply to every machine.

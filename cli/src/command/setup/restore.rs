@@ -26,7 +26,8 @@ use super::installed::Installed;
 use super::invitation::BackupId;
 use super::machine::{self, Account, ROOT};
 use super::plan::{
-    CONFIG, NAMENODE_DIR, NAMENODE_PORT, Plan, Server, address, host_of, parse_host,
+    CONFIG, NAMENODE_DIR, NAMENODE_PORT, Plan, Server, address, encrypting_settings, host_of,
+    parse_host,
 };
 use super::{Hardware, admin, assumption, namenode, survey};
 use crate::command::admin::backup::{backup_error, in_thread};
@@ -254,9 +255,12 @@ fn plan(
         let mut plan = Plan::first(&args.hosts, disks.clone(), rack.clone())?;
         let own = args.hosts.iter().find(|host| TcpListener::bind(address(host, 0)).is_ok());
         plan.host.clone_from(own.ok_or_else(|| not_a_namenode(&plan.namenodes))?);
-        if session.global.config.is_some() {
-            plan.shared = super::read_shared_settings(session)?;
-        }
+        let is_configured = session.global.config.is_some();
+        plan.shared = if is_configured {
+            super::read_shared_settings(session)?
+        } else {
+            encrypting_settings()
+        };
         return Ok(plan);
     };
     let plan = Plan {
@@ -340,7 +344,16 @@ async fn obtain(
     is_all_down: bool,
 ) -> Result<Backup, CommandError> {
     let Choice { from, number, backup } = &args.choice;
-    if let Some(file) = backup.clone() {
+    let keys =
+        datanodes::Keys { cluster_key: Some(args.cluster_key.clone()), ..Default::default() };
+    if let Some(file) = backup {
+        let download = match datanodes::encrypted_directory_of(session, file) {
+            Some(from) => {
+                Some(datanodes::decrypt(session, &from, file, &keys, Path::new(DOWNLOAD)).await?)
+            }
+            None => None,
+        };
+        let file = download.as_deref().unwrap_or(file).to_owned();
         let disk = session.seams.disk.clone();
         let (path, key) = (file.clone(), args.cluster_key.clone());
         let info = in_thread(move || verify_with_key(&*disk, &path, &key)).await;
@@ -351,7 +364,7 @@ async fn obtain(
             holders: Vec::new(),
             is_certain: true,
             assumed_newest: None,
-            _download: None,
+            _download: download,
         });
     }
     let has_records =
@@ -362,7 +375,7 @@ async fn obtain(
         sources.extend(hosts.map(|host| address(&host, datanodes::DATANODE_PORT)));
     }
     sources.extend(from.iter().cloned());
-    let catalog = datanodes::search(session, &sources, Some(args.cluster_key.clone())).await?;
+    let catalog = datanodes::search(session, &sources, &keys).await?;
     let newest = catalog.backups().next().map(|newest| newest.descriptor().number);
     let is_assumed = is_all_down && number.is_none() && !catalog.failures().is_empty();
     let chosen = datanodes::choose(&catalog, if is_assumed { newest } else { *number })?;

@@ -10,7 +10,9 @@ use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::{RealDisk, read_file_bounded};
 use doldam_runtime::security::Identity;
 
-use super::plan::{BACKUP_DIR, CREDENTIALS, NAMENODE_DIR, Plan, S3_DIR, Stage};
+use super::plan::{
+    BACKUP_DIR, CREDENTIALS, DATANODE_DIR, DISK_KEY_NAME, NAMENODE_DIR, Plan, S3_DIR, Stage,
+};
 use crate::error::CommandError;
 use crate::session::Session;
 
@@ -36,7 +38,11 @@ pub(super) fn check(session: &Session, plan: &Plan, stage: Stage) -> Result<bool
     let is_own = |found: Option<ClusterId>| found.is_some() && found == own;
     let gateway = Identity::open(session.seams.disk.clone(), &[S3_DIR.into()]);
 
-    let mut unused = vec!["/var/lib/doldam-datanode"];
+    let mut unused = Vec::new();
+    // A machine key only ever gains keys, so any cluster can use it.
+    if has_more_than(DATANODE_DIR, &[DISK_KEY_NAME, "LOCK"])? {
+        unused.push(DATANODE_DIR);
+    }
     if !is_own(gateway.ok().and_then(|gateway| gateway.cluster())) {
         unused.push(S3_DIR);
     }
@@ -133,8 +139,15 @@ fn owner(directory: &str) -> Result<Option<Owner>, CommandError> {
 
 /// Returns whether `path` is a file, or a directory with more than an empty disk has.
 pub(super) fn has_content(path: &str) -> Result<bool, CommandError> {
+    has_more_than(path, &[])
+}
+
+fn has_more_than(path: &str, names: &[&str]) -> Result<bool, CommandError> {
     let is_ignored = |entry: fs::DirEntry| {
-        matches!(entry.file_name().to_str(), Some("lost+found" | "FORMAT" | "FORMAT.new"))
+        ["lost+found", "FORMAT", "FORMAT.new"]
+            .iter()
+            .chain(names)
+            .any(|name| entry.file_name() == *name)
     };
     match fs::read_dir(path) {
         Ok(mut entries) => Ok(!entries.all(|entry| entry.is_ok_and(is_ignored))),

@@ -108,7 +108,8 @@ const RECORDS: &[(&str, &str, &str)] = &[
     (
         "admin key revoke, admin user create, admin user set, admin user disable, admin user enable, admin group add, \
          admin group remove, admin security allow, admin security deny, admin security revoke, \
-         admin security revoke-join-tokens, admin user delete, admin user add-principal, \
+         admin security revoke-join-tokens, \
+         admin security require-encryption, admin user delete, admin user add-principal, \
          admin user remove-principal, admin proxy set, admin proxy delete",
         LINES,
         "SecurityChangeRecord",

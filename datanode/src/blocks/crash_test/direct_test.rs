@@ -7,8 +7,12 @@ use doldam_runtime::config::ByteSize;
 use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use doldam_runtime::disk::unreliable::{Bytes, Names};
 
+use doldam_runtime::disk::OpenMode;
+use doldam_runtime::encryption::{DATA_HEADER_BYTES, EncryptedFile};
+
 use super::*;
 use crate::blocks::write::partial::PartialReplica;
+use crate::testing::healthy_disk;
 
 const GROUP: usize = GROUP_BYTES as usize;
 /// The maximum block length. It is far more than the test writes, so that leaked preallocated space is noticed.
@@ -58,7 +62,15 @@ fn a_power_failure_leaves_no_zeros_before_a_direct_write() {
     let partial = write_mixed(&world.store).unwrap();
     let path = partial.file().path();
     world.disk.lose_power(Names::Kept, Bytes::Direct).unwrap();
-    assert!(std::fs::read(path).unwrap() == content(FULL));
+    let disk = healthy_disk();
+    let file = disk.open(&path, OpenMode::Read).unwrap();
+    let file = match partial.volume.encryption.key() {
+        Some(key) => Box::new(EncryptedFile::open(file, key, DATA_HEADER_BYTES).unwrap()),
+        None => file,
+    };
+    let mut found = vec![0; file.len().unwrap() as usize];
+    file.read_exact_at(&mut found, 0).unwrap();
+    assert!(found == content(FULL));
 }
 
 #[test]
@@ -103,4 +115,10 @@ async fn a_paced_frame_reports_its_wait_for_another_writer_once() {
     let (mut partial, _) = written.unwrap();
     assert_eq!(partial.take_pacing_delay(), wait);
     assert!(partial.take_pacing_delay().is_zero());
+}
+
+crate::testing::encrypted::also_encrypted! {
+    a_power_failure_leaves_no_zeros_before_a_direct_write,
+    no_crash_leaves_preallocated_space_after_a_start,
+    a_writer_that_leaves_frees_its_preallocated_space,
 }

@@ -76,3 +76,9 @@ fn a_failing_or_full_target_loses_no_replica() {
         }
     }
 }
+
+crate::testing::encrypted::also_encrypted! {
+    ; slow:
+    a_power_failure_at_any_step_of_a_drain_loses_no_replica,
+    a_failing_or_full_target_loses_no_replica,
+}

@@ -189,3 +189,12 @@ fn a_crash_anywhere_in_a_start_keeps_the_bytes_of_a_record_with_a_damaged_header
         }
     }
 }
+
+crate::testing::encrypted::also_encrypted! {
+    a_replica_finalized_after_a_failed_sync_and_a_restart_survives_a_power_failure,
+    data_directories_open_after_a_crash_at_any_step_of_formatting,
+    ; slow:
+    the_next_startup_recovers_from_a_crash_at_any_step_of_startup,
+    a_record_that_is_served_after_a_failed_sync_and_a_start_survives_a_loss_of_power,
+    a_crash_in_the_deferred_sync_of_replicas_found_at_startup_loses_no_durable_data,
+}

@@ -7,7 +7,8 @@ use doldam_runtime::disk::RealDisk;
 use tempfile::TempDir;
 
 use super::*;
-use crate::blocks::startup::{Refused, open_layouts};
+use crate::blocks::opening::Refused;
+use crate::testing::open_layouts;
 
 struct Machine(TempDir);
 

@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! DIR/VERSION                              identity of the datanode and its cluster
+//! DIR/KEY, KEY.copy                        the wrapped key of an encrypted directory
+//! DIR/KEYID                                tells that key from those of other directories
 //! DIR/DIRECTORIES                          all data directories of the datanode, if it has several
 //! DIR/FORMAT                               created by the operator: this empty directory may be formatted
 //! DIR/ADDED                                the directory is used although the settings do not name it
@@ -14,7 +16,7 @@
 //! DIR/LOG.0, LOG.1                         the small-block log of layout version 1, until start-up has packed it
 //! DIR/packs/<number>_<salt>.pack           small replicas; .index lists them, and .marks has their states
 //! DIR/SPARE                                space that compaction can use when the disk is full
-//! DIR/damaged/<number>_<salt>_<hash>       the bytes of a pack that belong to no identifiable record
+//! DIR/damaged/<pack>_<offset>_<hash>       the bytes of a pack that belong to no identifiable record
 //! DIR/blocks/<shard>/<name>.data           the bytes of a replica
 //! DIR/blocks/<shard>/<name>.side           its sidecar (checksum file); .unsynced until both are synced
 //! DIR/writing/<block>_<generation>@<offset>.data   an open block: being written, or abandoned by its writer
@@ -169,6 +171,11 @@ impl Layout {
     /// Returns the path of the file that identifies the directory's datanode and cluster.
     pub(crate) fn version_file(&self) -> PathBuf {
         self.root.join("VERSION")
+    }
+
+    /// Returns the path of the file that identifies the directory's key.
+    pub(crate) fn key_id_file(&self) -> PathBuf {
+        self.root.join("KEYID")
     }
 
     /// Returns the path of the file that lists all data directories of the datanode.

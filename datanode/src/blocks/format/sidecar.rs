@@ -15,6 +15,7 @@
 //! | 104 | 24 | checksum: the first bytes of the BLAKE3 hash of all preceding bytes |
 //! | 128 | 32 × (2 × groups − 1) | the nodes of the tree, in the order of [`node_count`] |
 //! | | 4 × groups | only in a [layered](crate::blocks::write::layer) replica: the slot of each group |
+//! | | 8 × groups | only in an encrypted layered replica: the nonce of each group |
 //!
 //! The header comes first and has its own checksum, so a small read needs only 128 bytes and a few tree nodes. The
 //! client verifies those nodes against the block's hash, which it already knows. The hash of all nodes is checked when
@@ -95,9 +96,35 @@ pub(crate) fn sidecar_bytes(length: u64) -> u64 {
     (SIDECAR_HEADER_BYTES + VALUE_BYTES * node_count(groups_of(length))) as u64
 }
 
-/// Returns the size of the sidecar for a layered replica of `length` bytes.
-pub(crate) fn layered_sidecar_bytes(length: u64) -> u64 {
-    sidecar_bytes(length) + (size_of::<u32>() * groups_of(length)) as u64
+/// Where a group of a layered replica is in its data file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Placement {
+    pub(crate) slot: u32,
+    /// The nonce that the group is encrypted with. 0 in a plain file, and if the file's header has the nonce.
+    pub(crate) nonce: u64,
+}
+
+impl Placement {
+    /// Returns the placements of a replica of `length` bytes that is not layered.
+    pub(crate) fn in_order(length: u64) -> Vec<Self> {
+        (0..groups_of(length) as u32).map(|slot| Self { slot, nonce: 0 }).collect()
+    }
+
+    /// Appends the list of `placements` to a sidecar.
+    pub(crate) fn encode(placements: &[Self], sidecar: &mut Vec<u8>) {
+        sidecar.extend(placements.iter().flat_map(|it| it.slot.to_le_bytes()));
+        if placements.iter().any(|it| it.nonce != 0) {
+            sidecar.extend(placements.iter().flat_map(|it| it.nonce.to_le_bytes()));
+        }
+    }
+}
+
+/// Returns whether a sidecar of `bytes` lists the placements of a replica of `length` bytes.
+pub(crate) fn is_layered_sidecar(bytes: u64, length: u64) -> bool {
+    let list = bytes.saturating_sub(sidecar_bytes(length)) as usize;
+    [size_of::<u32>(), size_of::<u32>() + size_of::<u64>()]
+        .map(|it| it * groups_of(length))
+        .contains(&list)
 }
 
 /// Encodes the complete sidecar of a block: the header, followed by the tree nodes.
@@ -237,20 +264,27 @@ impl Sidecar {
         &self.header
     }
 
-    /// Returns the slot of each group, if the sidecar lists them. A wrong one shows in the hash of its group.
+    /// Returns the placement of each group, if the sidecar lists them. A wrong one shows in the hash of its group.
     ///
     /// # Errors
     ///
     /// Fails if the sidecar cannot be read.
-    pub(crate) fn slots(&self) -> Result<Option<Vec<u32>>, StoreError> {
+    pub(crate) fn placements(&self) -> Result<Option<Vec<Placement>>, StoreError> {
         let length = self.header.length;
         let read = || {
-            if self.file.len()? != layered_sidecar_bytes(length) {
+            let bytes = self.file.len()?;
+            if !is_layered_sidecar(bytes, length) {
                 return Ok(None);
             }
-            let mut slots = vec![[0; size_of::<u32>()]; groups_of(length)];
-            self.file.read_exact_at(slots.as_flattened_mut(), sidecar_bytes(length))?;
-            Ok(Some(slots.into_iter().map(u32::from_le_bytes).collect()))
+            let mut list = vec![0; (bytes - sidecar_bytes(length)) as usize];
+            self.file.read_exact_at(&mut list, sidecar_bytes(length))?;
+            let (slots, nonces) = list.split_at(size_of::<u32>() * groups_of(length));
+            let mut nonces = nonces.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+            let placement = |slot: &[u8; 4]| Placement {
+                slot: u32::from_le_bytes(*slot),
+                nonce: nonces.next().unwrap_or(0),
+            };
+            Ok(Some(slots.as_chunks().0.iter().map(placement).collect()))
         };
         read().map_err(StoreError::disk(&self.path, "reading a sidecar"))
     }
@@ -318,7 +352,7 @@ impl Sidecar {
         let found = self.file.len();
         let expected = sidecar_bytes(self.header.length);
         let found = found.map_err(StoreError::disk(&self.path, "reading a sidecar"))?;
-        if found != expected && found != layered_sidecar_bytes(self.header.length) {
+        if found != expected && !is_layered_sidecar(found, self.header.length) {
             let what = format!("its sidecar has {found} bytes instead of {expected}");
             return Err(StoreError::Damaged { key: self.header.key, what });
         }

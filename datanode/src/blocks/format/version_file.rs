@@ -4,7 +4,7 @@
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `DLDV` |
-//! | 4 | 2 | version: 3 if the directory may have layered replicas, 2 if it may have packs, and otherwise 1 |
+//! | 4 | 2 | version: 4 if encrypted, 3 if it may have layered replicas, 2 if it may have packs, and otherwise 1 |
 //! | 6 | 2 | flags: bit 0, the datanode has joined a cluster |
 //! | 8 | 16 | UUID of the datanode |
 //! | 24 | 16 | id of the cluster; zeros without bit 0 |
@@ -15,7 +15,11 @@ use doldam_proto::id::{ClusterId, NodeUuid};
 /// The length of the `VERSION` file.
 pub(crate) const VERSION_FILE_BYTES: usize = 48;
 /// The newest version of the on-disk layout of a whole data directory.
-pub(crate) const LAYOUT_VERSION: u16 = 3;
+pub(crate) const LAYOUT_VERSION: u16 = ENCRYPTED_VERSION;
+/// The layout version of encrypted directories, and of no others.
+pub(crate) const ENCRYPTED_VERSION: u16 = 4;
+/// The first layout version with layered replicas.
+pub(crate) const LAYERS_VERSION: u16 = 3;
 /// The first layout version with packs.
 pub(crate) const PACKS_VERSION: u16 = 2;
 const MAGIC: [u8; 4] = *b"DLDV";
@@ -142,8 +146,8 @@ mod tests {
     #[test]
     fn another_version_is_refused_with_both_numbers() {
         let mut bytes = identity(None).encode(1);
-        bytes[4] = 4;
-        let other = VersionFileError::OtherVersion { expected: 3, found: 4 };
+        bytes[4] = 5;
+        let other = VersionFileError::OtherVersion { expected: 4, found: 5 };
         assert_eq!(DirectoryIdentity::decode(&bytes), Err(other.clone()));
         assert_eq!(DirectoryIdentity::decode(&bytes[..10]), Err(other));
     }

@@ -170,8 +170,9 @@ impl Packs {
         let start = pack.end().next_multiple_of(ALIGNMENT as u32);
         let live: u32 = records.iter().map(|record| record_bytes(record.header.length)).sum();
         let mut bytes = Vec::with_capacity(live as usize);
+        let cipher = self.cipher(&pack.name);
         let put = |Record { header, data }: &Record| {
-            pack.name.put_record(start, &mut bytes, header, data)
+            pack.name.put_record(cipher.as_ref(), start, &mut bytes, header, data)
         };
         let entries: Vec<Entry> = records.iter().map(put).collect();
         let end = start + live;
@@ -222,7 +223,9 @@ impl Packs {
             let number = table.last_number.checked_add(1).and_then(NonZeroU32::new);
             let number = number.ok_or(io::ErrorKind::StorageFull)?;
             table.last_number = number.get();
-            PackName { number, salt: table.salt }
+            // The name selects the pack's key.
+            let fresh = self.volume.encryption.key().map(|key| u64::from_le_bytes(key.fresh()));
+            PackName { number, salt: fresh.unwrap_or(table.salt) }
         };
         let file =
             self.volume.disk().open(&self.path(&name, PackFile::Records), OpenMode::CreateNew)?;
@@ -263,7 +266,7 @@ impl Packs {
     /// Writes the index of a pack, whose `entries` must be synced. The index needs no sync, because a pack without a
     /// valid index is scanned.
     pub(super) fn write_index(&self, name: &PackName, entries: &[Entry]) {
-        let created = create_replacing(&self.volume, &self.path(name, PackFile::Index));
+        let created = create_replacing(self.volume.disk(), &self.path(name, PackFile::Index));
         if let Err(cause) =
             created.and_then(|index| index.write_all_at(&name.encode_index(entries), 0))
         {

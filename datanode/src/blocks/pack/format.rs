@@ -2,14 +2,19 @@
 //!
 //! Every checksum is keyed with the pack's name, which contains a random number, and that of a record covers its
 //! offset. So no data that a client stores can pass for a record, and a scan can continue after a damaged sector.
+//!
+//! In an encrypted directory, a record's hash and data are encrypted at their offsets in the pack. No offset gets a
+//! second record, and no name a second pack. Checksums cover the stored bytes, so a scan needs no key.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU32;
+use std::ops::Range;
 
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::limits::GROUP_BYTES;
+use doldam_runtime::encryption::{Cipher, DirectoryKey};
 
 use crate::engine::replica::ReplicaKey;
 
@@ -22,6 +27,7 @@ pub(crate) const MARK_BYTES: usize = 16;
 /// Records start at multiples of this.
 const RECORD_ALIGNMENT: usize = 16;
 const MAGIC: [u8; 4] = *b"DLDP";
+const HASH_OFFSET: usize = 32;
 const HEADER_CHECKED_BYTES: usize = 68;
 const INDEX_ENTRY_BYTES: usize = 24;
 const INDEX_CHECK_BYTES: usize = 32;
@@ -105,18 +111,15 @@ pub(crate) fn record_bytes(length: u32) -> u32 {
 
 impl Scanned {
     /// Returns the parts of the scanned `pack` that belong to no record, each without the zeros around it.
-    pub(crate) fn unclaimed(&self, pack: &[u8]) -> Vec<u8> {
+    pub(crate) fn unclaimed(&self, pack: &[u8]) -> Vec<Range<usize>> {
         let starts = [0].into_iter().chain(self.entries.iter().map(|entry| entry.end() as usize));
         let ends = self.entries.iter().map(|entry| entry.offset as usize).chain([pack.len()]);
-        let mut unclaimed = Vec::new();
-        for gap in starts.zip(ends).filter_map(|(start, end)| pack.get(start..end)) {
-            let first = gap.iter().position(|byte| *byte != 0);
-            let last = first.and_then(|_| gap.iter().rposition(|byte| *byte != 0));
-            if let Some((first, last)) = first.zip(last) {
-                unclaimed.extend_from_slice(&gap[first..=last]);
-            }
-        }
-        unclaimed
+        let trimmed = starts.zip(ends).filter_map(|(start, end)| {
+            let gap = pack.get(start..end)?;
+            let first = gap.iter().position(|byte| *byte != 0)?;
+            Some(start + first..start + gap.iter().rposition(|byte| *byte != 0)? + 1)
+        });
+        trimmed.collect()
     }
 }
 
@@ -126,6 +129,12 @@ impl Header {
         data.len() == self.length as usize
             && group_chaining_value(self.file_offset, data) == self.hash
     }
+}
+
+/// Decrypts the `header` and the `data` of the record at `offset`.
+pub(crate) fn decrypt_record(cipher: &Cipher, offset: u32, header: &mut Header, data: &mut [u8]) {
+    cipher.decrypt(0, u64::from(offset) + HASH_OFFSET as u64, &mut header.hash.0);
+    cipher.decrypt(0, u64::from(offset) + HEADER_BYTES as u64, data);
 }
 
 impl Entry {
@@ -163,9 +172,15 @@ impl PackName {
         *blake3::keyed_hash(&key, bytes).as_bytes()
     }
 
+    /// Returns the pack's cipher in a directory with `key`.
+    pub(crate) fn cipher(&self, key: &DirectoryKey) -> Cipher {
+        key.pack_cipher(&[&self.salt.to_le_bytes()[..], &self.number.get().to_le_bytes()].concat())
+    }
+
     /// Appends a record to `batch`, which will be written at the offset `start`.
     pub(crate) fn put_record(
         &self,
+        cipher: Option<&Cipher>,
         start: u32,
         batch: &mut Vec<u8>,
         header: &Header,
@@ -180,11 +195,16 @@ impl PackName {
         for number in [header.key.block.0, header.key.generation.0, header.file_offset] {
             batch.extend_from_slice(&number.to_le_bytes());
         }
-        batch.extend_from_slice(&header.hash.0);
+        let put_secret = |batch: &mut Vec<u8>, bytes: &[u8]| {
+            let at = batch.len();
+            batch.extend_from_slice(bytes);
+            cipher.inspect(|it| it.encrypt(0, u64::from(start) + at as u64, &mut batch[at..]));
+        };
+        put_secret(batch, &header.hash.0);
         batch.extend_from_slice(&start.to_le_bytes());
         let checksum = self.checksum(PackFile::Records, entry.offset, &batch[at..]);
         batch.extend_from_slice(&checksum[..HEADER_BYTES - HEADER_CHECKED_BYTES]);
-        batch.extend_from_slice(data);
+        put_secret(batch, data);
         batch.resize(at + record_bytes(header.length) as usize, 0);
         entry
     }
@@ -197,7 +217,7 @@ impl PackName {
             key: ReplicaKey::new(u64_at(bytes, 8), u64_at(bytes, 16)),
             length: u32_at(bytes, 4),
             file_offset: u64_at(bytes, 24),
-            hash: ChainingValue::from_slice(&bytes[32..64])?,
+            hash: ChainingValue::from_slice(&bytes[HASH_OFFSET..64])?,
         };
         let is_valid = self.checksum(PackFile::Records, offset, checked).starts_with(checksum)
             && Entry { key: header.key, offset, length: header.length }.is_valid()

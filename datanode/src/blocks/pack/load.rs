@@ -13,7 +13,7 @@ use doldam_runtime::disk::{OpenMode, create_dir_durably, write_file_durably};
 use tracing::warn;
 
 use super::append::Record;
-use super::format::{Entry, HEADER_BYTES, Mark, PackFile, PackName, record_bytes};
+use super::format::{Entry, HEADER_BYTES, Mark, PackFile, PackName, decrypt_record, record_bytes};
 use super::{Pack, Packs};
 use crate::blocks::StoreError;
 use crate::blocks::files::ReplicaFiles;
@@ -160,7 +160,8 @@ impl<'a> Loader<'a> {
         let Self { volume, packs, .. } = *self;
         let pack = name.number;
         let path = packs.path(name, PackFile::Records);
-        let (bytes, is_whole) = packs.read_pack(name)?;
+        let (mut bytes, is_whole) = packs.read_pack(name)?;
+        let cipher = packs.cipher(name);
         let scanned = name.scan(&bytes);
         let unclaimed = scanned.unclaimed(&bytes);
         let last_batch = scanned.last_batch;
@@ -168,18 +169,23 @@ impl<'a> Loader<'a> {
         if !is_whole {
             warn!(path = %path.display(), records = entries.len(), "a part of a pack cannot be read");
         }
-        let is_accounted = is_whole && (unclaimed.is_empty() || self.save(name, &unclaimed));
+        let is_accounted =
+            is_whole && unclaimed.into_iter().all(|part| self.save(name, part.start, &bytes[part]));
         let mut intact = Vec::new();
         let mut records = Vec::new();
         for Entry { offset, length, .. } in &entries {
             if marks.get(offset).is_some_and(|mark| *mark != Mark::Live) {
                 continue;
             }
-            let record = &bytes[*offset as usize..];
-            let data = record[HEADER_BYTES..].get(..*length as usize).unwrap_or_default();
-            match name.header(*offset, record).filter(|(header, _)| header.matches(data)) {
+            let record = &mut bytes[*offset as usize..];
+            let mut header = name.header(*offset, record).map(|(header, _)| header);
+            let data = record[HEADER_BYTES..].get_mut(..*length as usize).unwrap_or_default();
+            if let Some((cipher, header)) = cipher.as_ref().zip(header.as_mut()) {
+                decrypt_record(cipher, *offset, header, data);
+            }
+            match header.filter(|header| header.matches(data)) {
                 Some(_) if *offset < last_batch => {}
-                Some((header, _)) => {
+                Some(header) => {
                     intact.push(*offset);
                     records.push(Record { header, data: data.to_vec() });
                 }
@@ -209,11 +215,12 @@ impl<'a> Loader<'a> {
         Ok(entries)
     }
 
-    /// Durably saves the bytes of a pack that belong to no record. Returns whether it did.
-    fn save(&self, name: &PackName, bytes: &[u8]) -> bool {
+    /// Durably saves the `bytes` at `offset` of a pack, which belong to no record. Returns whether it did.
+    fn save(&self, name: &PackName, offset: usize, bytes: &[u8]) -> bool {
         let directory = self.volume.layout().damaged();
         // Another scan of the same pack may find other bytes, which must not replace these.
-        let path = directory.join(format!("{name}_{}", &blake3::hash(bytes).to_hex()[..16]));
+        let path =
+            directory.join(format!("{name}_{offset}_{}", &blake3::hash(bytes).to_hex()[..16]));
         let saved = create_dir_durably(self.volume.disk(), &directory)
             .and_then(|()| write_file_durably(self.volume.disk(), &path, bytes));
         match &saved {
@@ -317,7 +324,7 @@ impl<'a> Loader<'a> {
         if let Some(files) = files.filter(|_| states[index] == RecordState::Good) {
             let name = ReplicaName::whole(key, files.length);
             let path = volume.layout().file(Place::Blocks, &name, FileKind::side_of(files.state));
-            let sidecar = Sidecar::open(volume.disk(), &path, key, files.length);
+            let sidecar = Sidecar::open(volume.sealing_disk(), &path, key, files.length);
             // Only the namenode can tell which of two different contents is right.
             if !sidecar.is_ok_and(|sidecar| Some(sidecar.header().value) != hashes[index]) {
                 self.files.delete_replaced(&name, &[Place::Blocks, Place::Quarantine]);

@@ -11,7 +11,7 @@ use doldam_runtime::limit::Limit;
 
 use super::Packs;
 use super::append::Record;
-use super::format::{Entry, HEADER_BYTES, PackFile, PackName};
+use super::format::{Entry, HEADER_BYTES, PackFile, PackName, decrypt_record};
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::sidecar::Sidecar;
 use crate::blocks::read::open_replica::OpenReplica;
@@ -90,12 +90,15 @@ impl Packs {
             file.and_then(|file| read_range(&*file, offset, count, access == Access::Direct));
         let mut data = read.map_err(|cause| StoreError::disk(&path, "reading a pack")(cause))?;
         let header = name.header(offset, &data).map(|(header, _)| header);
-        let Some(header) = header.filter(|header| (header.key, header.length) == (key, length))
+        let Some(mut header) = header.filter(|header| (header.key, header.length) == (key, length))
         else {
             let what = format!("its header in pack {name} at offset {offset} is damaged");
             return Err(StoreError::Damaged { key, what });
         };
         data.drain(..HEADER_BYTES);
+        if let Some(cipher) = self.cipher(&name) {
+            decrypt_record(&cipher, offset, &mut header, &mut data);
+        }
         Ok((Record { header, data }, path))
     }
 

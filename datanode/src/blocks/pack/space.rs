@@ -53,7 +53,7 @@ impl Packs {
     pub(crate) fn keep_spare(&self) {
         let is_full =
             self.pressure().is_full() || self.volume.seen_usage().space.available < FULL_BYTES;
-        if is_full || !self.exist() || !self.volume.takes_blocks() {
+        if is_full || !self.exist() || !self.volume.is_in_service() {
             return;
         }
         let size = self.table.lock().size;
@@ -65,8 +65,8 @@ impl Packs {
         // Zeros would take no space on a file system that compresses.
         let mut noise = vec![0; bytes as usize];
         blake3::Hasher::new().finalize_xof().fill(&mut noise);
-        if let Err(cause) =
-            create_replacing(&self.volume, &path).and_then(|spare| spare.write_all_at(&noise, 0))
+        if let Err(cause) = create_replacing(self.volume.disk(), &path)
+            .and_then(|spare| spare.write_all_at(&noise, 0))
         {
             debug!(path = %path.display(), %cause, "cannot set space aside for compaction");
             self.release_spare();

@@ -128,3 +128,11 @@ fn a_pack_without_an_index_does_not_look_damaged_after_its_space_was_freed() {
         store.replicas.verify(key(block), None).unwrap();
     }
 }
+
+crate::testing::encrypted::also_encrypted! {
+    punching_holes_frees_space_on_a_full_disk_without_the_spare,
+    ; slow:
+    a_full_disk_gets_most_of_the_space_back_whatever_is_deleted,
+    a_file_system_without_holes_frees_space_at_its_reserve,
+    a_pack_without_an_index_does_not_look_damaged_after_its_space_was_freed,
+}

@@ -253,7 +253,7 @@ fn a_stored_record_cannot_pass_for_one_of_the_pack() {
     let name = PackName { number: NonZeroU32::MIN, salt: 7 };
     let encoded = |name: PackName, start| {
         let mut bytes = Vec::new();
-        name.put_record(start, &mut bytes, &record(1).header, &content(1));
+        name.put_record(None, start, &mut bytes, &record(1).header, &content(1));
         bytes
     };
     let found = |stored: Vec<u8>| name.scan(&[&[0xff; 80], &stored[..]].concat()).entries;
@@ -411,4 +411,21 @@ fn a_record_with_a_hole_does_not_return_as_a_replica_although_its_mark_did_not_f
         fixture.disk.heal();
         assert_eq!(fixture.restart().counted(), [1, 3, 4, 5, 6, 7, 8]);
     }
+}
+
+crate::testing::encrypted::also_encrypted! {
+    waiting_writers_share_a_sync,
+    deleting_most_replicas_frees_most_of_the_space,
+    a_replica_that_is_deleted_while_it_is_moved_stays_deleted,
+    a_deletion_on_a_full_disk_lasts_once_there_is_space,
+    a_quarantined_record_survives_compaction_and_restarts_until_it_is_reinstated_or_replaced,
+    damage_costs_only_the_records_that_it_touches,
+    a_pack_that_could_not_be_read_is_neither_sealed_nor_deleted,
+    an_intact_copy_is_kept_if_a_newer_one_is_torn,
+    an_append_leaves_the_pack_unchanged,
+    start_up_notices_a_pack_that_was_removed_shortened_or_replaced_until_it_is_back,
+    verification_detects_a_tampered_pack_that_a_reader_keeps_open,
+    a_write_detects_a_tampered_pack_and_uses_a_new_one,
+    a_pack_that_cannot_be_compacted_holds_up_no_other,
+    a_record_with_a_hole_does_not_return_as_a_replica_although_its_mark_did_not_fit,
 }

@@ -99,7 +99,7 @@ impl Verification {
 
     /// Returns whether the stored sidecar lists slots.
     pub(crate) fn is_layered(&self) -> Result<bool, StoreError> {
-        Ok(self.replica.sidecar.slots()?.is_some())
+        Ok(self.replica.sidecar.placements()?.is_some())
     }
 
     /// Returns the sidecar of a plain copy. Its contents are fully verified only after the last step.

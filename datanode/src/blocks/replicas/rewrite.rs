@@ -19,7 +19,7 @@ impl Replicas {
     /// Fails if the replica is corrupt or deleted, or if the disk is full or returns an error.
     pub(crate) fn flatten(&self, key: ReplicaKey) -> Result<bool, StoreError> {
         let Some((replica, claim)) = self.map.claim_to_trim(key) else { return Ok(false) };
-        if self.open(key)?.sidecar.slots()?.is_some() {
+        if self.open(key)?.sidecar.placements()?.is_some() {
             return self.rewrite(key, replica).map(|()| true);
         }
         drop(claim);
@@ -59,7 +59,7 @@ impl Replicas {
                 let synced = storage.files.sync_names(key.block);
                 synced.inspect_err(|failure| volume.note_error(failure))?;
             }
-            let side = create_replacing(volume, &aside).map_err(failed)?;
+            let side = create_replacing(volume.sealing_disk(), &aside).map_err(failed)?;
             let sidecar = verified.sidecar();
             side.write_all_at(&sidecar, 0).and_then(|()| side.sync_data()).map_err(failed)?;
             self.replace_file(key, replica, &aside, FileKind::side_of(replica.state))

@@ -3,13 +3,19 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use doldam_proto::id::{ClusterId, NodeUuid};
+use doldam_runtime::Seams;
 use tempfile::TempDir;
 
 use super::*;
 use crate::blocks::StoreError;
+use crate::blocks::format::version_file::DirectoryIdentity;
+use crate::blocks::volume::DirectoryError;
 use crate::engine::outbox::ReplicaEvent;
+use crate::engine::replica::VolumeIndex;
 use crate::testing::{
-    UnreliableDisk, bytes, copy_tree, files, healthy_disk, open_store, store_block, tree_of,
+    UnreliableDisk, bytes, copy_tree, files, healthy_disk, open_directories, open_store,
+    store_block, tree_of,
 };
 
 const KEY: ReplicaKey =

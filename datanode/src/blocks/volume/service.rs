@@ -55,6 +55,11 @@ impl Volume {
 
     /// Whether new blocks may be placed here. An append continues in its replica's directory regardless.
     pub(crate) fn takes_blocks(&self) -> bool {
+        self.is_in_service() && !self.encryption.is_excluded()
+    }
+
+    /// Whether the directory works and is not draining.
+    pub(crate) fn is_in_service(&self) -> bool {
         !self.has_failed() && !self.is_draining()
     }
 
@@ -91,10 +96,11 @@ impl Volume {
         true
     }
 
-    /// Durably records that a released directory is empty.
+    /// Durably records that a released directory is empty, and then erases its key.
     pub(in crate::blocks) fn mark_drained(&self) {
-        if let Err(cause) = write_file_durably(self.disk(), &self.layout.drain_marker(), DRAINED) {
-            warn!(directory = %self.layout.root().display(), %cause, "cannot mark a directory as drained");
+        let marked = write_file_durably(self.disk(), &self.layout.drain_marker(), DRAINED);
+        if let Err(cause) = marked.and_then(|()| self.erase_key()) {
+            warn!(directory = %self.layout.root().display(), %cause, "cannot record the drain, or erase the key");
         }
     }
 

@@ -103,7 +103,11 @@ impl BlockStore {
         let is_final =
             self.map.find(replica.key).is_ok_and(|found| found.state == ReplicaState::Final);
         let volume = self.disks.volume(replica.volume);
-        if !is_full || !is_final || !volume.takes_blocks() || replica.sidecar.slots()?.is_some() {
+        if !is_full
+            || !is_final
+            || !volume.takes_blocks()
+            || replica.sidecar.placements()?.is_some()
+        {
             return Ok(None);
         }
         // If this data directory is full, fall back to a copy, which may fit in another directory.

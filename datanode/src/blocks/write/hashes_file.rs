@@ -7,6 +7,8 @@
 //! their hash. It is never synced. A record that is lost, torn or ahead of its data fails to match, which only shortens
 //! the proven prefix. The file's name has the generation stamp of the writer, and does not change when the block is
 //! renamed, so that the bytes of an earlier writer cannot pass for those of a later one.
+//!
+//! In an encrypted directory, the hashes are [masked](HashesFile::mask). They are only compared.
 
 use std::io;
 use std::path::Path;
@@ -68,21 +70,33 @@ impl Handle {
     }
 }
 
-/// Encodes the records from index `first` on, for a block of `length` bytes whose groups have the hashes `groups`.
-pub(super) fn encode(groups: &[ChainingValue], first: usize, length: u64) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(groups.len().saturating_sub(first) * RECORD_BYTES);
-    for (index, hash) in groups.iter().enumerate().skip(first) {
-        let end = length.min((index as u64 + 1) * GROUP_BYTES);
-        bytes.extend_from_slice(&end.to_le_bytes());
-        bytes.extend_from_slice(&hash.0);
-    }
-    bytes
-}
-
 impl HashesFile {
     pub(crate) fn new(volume: &Volume, key: ReplicaKey) -> Self {
         let path = volume.layout().file(Place::Writing, &ReplicaName::copy(key), FileKind::Hashes);
         Self { key, path: path.into() }
+    }
+
+    /// Returns what the file stores for the `hash` of a group.
+    pub(super) fn mask(&self, volume: &Volume, hash: ChainingValue) -> ChainingValue {
+        let Some(key) = volume.encryption.key() else { return hash };
+        ChainingValue(key.mask(&[&self.key.block.0.to_le_bytes()[..], &hash.0].concat()))
+    }
+
+    /// Encodes the records from index `first` on, for a block of `length` bytes whose groups have the hashes `groups`.
+    pub(super) fn encode(
+        &self,
+        volume: &Volume,
+        groups: &[ChainingValue],
+        first: usize,
+        length: u64,
+    ) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(groups.len().saturating_sub(first) * RECORD_BYTES);
+        for (index, hash) in groups.iter().enumerate().skip(first) {
+            let end = length.min((index as u64 + 1) * GROUP_BYTES);
+            bytes.extend_from_slice(&end.to_le_bytes());
+            bytes.extend_from_slice(&self.mask(volume, *hash).0);
+        }
+        bytes
     }
 
     /// Writes encoded `records` from index `first` on. With `is_new`, it replaces any earlier file.
@@ -95,7 +109,7 @@ impl HashesFile {
         handle: &mut Handle,
     ) -> io::Result<()> {
         let file = match handle.file.take() {
-            _ if is_new => create_replacing(volume, &self.path)?,
+            _ if is_new => create_replacing(volume.disk(), &self.path)?,
             Some(file) => file,
             None => volume.disk().open(&self.path, OpenMode::Write)?,
         };

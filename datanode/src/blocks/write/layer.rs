@@ -1,7 +1,8 @@
 //! Stores a changed block in the data file of the old one, so that only the changed groups are written.
 //!
 //! The new replica is a hard link to that file. Its changed groups get new *slots* of 64 KiB at the file's end, and its
-//! sidecar lists the slot of each group. No byte that another replica uses ever changes.
+//! sidecar lists the slot of each group, and its nonce if the file is encrypted. No byte that another replica uses ever
+//! changes.
 //!
 //! An [append](super::takeover) also writes after the end of a replica, and cuts the file there first. So each of the
 //! two looks for the other under the lock [`extending`](crate::blocks::files::ReplicaFiles::extending), and copies the
@@ -21,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::partial::{link_replacing, remove_unfinished};
 use crate::blocks::data::ReplicaData;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
-use crate::blocks::format::sidecar::{encode_sidecar, groups_of};
+use crate::blocks::format::sidecar::{Placement, encode_sidecar, groups_of};
 use crate::blocks::map::claim::Claim;
 use crate::blocks::read::open_replica::OpenReplica;
 use crate::blocks::storage::Storage;
@@ -40,7 +41,7 @@ pub(super) struct Layer {
     /// The temporary name of the shared file. Start-up deletes it.
     link: PathBuf,
     file: ReplicaData,
-    slots: Vec<u32>,
+    placements: Vec<Placement>,
     /// The slot with which this layer made the file longer, until a group takes it.
     first_slot: Option<u32>,
     reservation: Reservation,
@@ -71,7 +72,7 @@ impl Layer {
         let claim = store.map.claim_for_new_write(key, &CancellationToken::new())?;
         let name = ReplicaName::whole(key, length);
         let link = volume.layout().file(Place::Writing, &name, FileKind::Copy);
-        let listed = base.sidecar.slots()?;
+        let listed = base.sidecar.placements()?;
         let shared = || {
             let _extending = storage.files.extending();
             link_replacing(volume, &base.data_path, &link)?;
@@ -80,6 +81,7 @@ impl Layer {
             // Such a replica is being flattened, and is plain only as long as its file keeps that length.
             let is_flattened = listed.is_some() && stored == base.length;
             if is_flattened
+                || matches!(&file, ReplicaData::Encrypted(file) if file.lacks_header())
                 || stored + new_bytes > length + length / 2
                 || !base.data.is_at(&link)?
                 || is_appended_to(store, base, &link)?
@@ -94,8 +96,8 @@ impl Layer {
             remove_unfinished(volume, &link);
             return Ok(None);
         };
-        let mut slots = listed.unwrap_or_else(|| (0..groups_of(base.length) as u32).collect());
-        slots.resize(groups_of(length), 0);
+        let mut placements = listed.unwrap_or_else(|| Placement::in_order(base.length));
+        placements.resize(groups_of(length), Placement { slot: 0, nonce: 0 });
         Ok(Some(Self {
             base: Arc::clone(base),
             store: Arc::clone(store),
@@ -103,7 +105,7 @@ impl Layer {
             name,
             link,
             file,
-            slots,
+            placements,
             first_slot: Some(first_slot),
             reservation,
             _claim: claim,
@@ -117,17 +119,9 @@ impl Layer {
             let available = self.storage.volume.space().available;
             return Err(StoreError::NoSpace { needed, available });
         }
-        let slot = self.first_slot.take().map_or_else(
-            || {
-                let _extending = self.storage.files.extending();
-                add_slot(&self.file)
-            },
-            Ok,
-        );
-        let slot = self.note(slot)?;
-        self.note(self.file.write_all_at(bytes, u64::from(slot) * GROUP_BYTES))?;
+        let slot = self.first_slot.take().map_or_else(|| self.add_slot(), Ok)?;
+        self.placements[index] = self.note(self.file.write_slot(slot, bytes))?;
         self.reservation.used(bytes.len() as u64);
-        self.slots[index] = slot;
         Ok(())
     }
 
@@ -135,10 +129,13 @@ impl Layer {
     pub(super) fn publish(self, tree: &BlockTree, digest: &BlockDigest) -> Result<(), StoreError> {
         let (key, volume) = (self.name.key, &self.storage.volume);
         let mut sidecar = encode_sidecar(key, tree, digest);
-        if !self.slots.iter().copied().eq(0..self.slots.len() as u32) {
-            // A slot that a group has left makes the file longer than the block. Readers rely on that.
-            assert!(self.note(self.file.len())? > tree.length(), "{key} has no unused slot");
-            sidecar.extend(self.slots.iter().flat_map(|slot| slot.to_le_bytes()));
+        if self.placements != Placement::in_order(tree.length()) {
+            // Readers take a file of exactly the block's length for one without layers. It can have that length if
+            // only the nonces need the list.
+            if self.note(self.file.len())? <= tree.length() {
+                self.add_slot()?;
+            }
+            Placement::encode(&self.placements, &mut sidecar);
             self.note(migrate::allow_layers(volume))?;
         }
         if !is_off(Safeguard::SyncLayers) {
@@ -155,6 +152,11 @@ impl Layer {
         inventory.share(volume.index(), self.base.key, key);
         inventory.note_extended(key);
         Ok(())
+    }
+
+    fn add_slot(&self) -> Result<u32, StoreError> {
+        let _extending = self.storage.files.extending();
+        self.note(add_slot(&self.file))
     }
 
     fn note<T>(&self, result: io::Result<T>) -> Result<T, StoreError> {

@@ -146,11 +146,9 @@ impl OpenFile {
         let first = if is_new { 0 } else { (before / GROUP_BYTES) as usize };
         let is_needed = before > 0 && !is_off(Safeguard::HashesOfShortBlocks);
         let groups = view.groups.as_deref().filter(|groups| groups.len() > 1 || is_needed);
-        let Some(records) = groups.map(|groups| hashes_file::encode(groups, first, view.length))
-        else {
-            return Ok(());
-        };
+        let Some(groups) = groups else { return Ok(()) };
         let file = current.unwrap_or_else(|| HashesFile::new(&self.volume, key));
+        let records = file.encode(&self.volume, groups, first, view.length);
         let older = view.hashes.replace(file.clone()).filter(|_| is_new);
         drop(view);
         let written = file.write(&self.volume, first, &records, is_new, handle);
@@ -416,13 +414,15 @@ impl OpenFile {
         let mut proven = 0;
         for (Record { end, hash }, stored) in records.into_iter().zip(groups) {
             let stored_end = length.min(proven + GROUP_BYTES);
-            if end == stored_end && hash == *stored {
+            if end == stored_end && hash == file.mask(&self.volume, *stored) {
                 proven = end;
                 continue;
             }
             // The datanode may have stopped after it extended this group, and before it updated the record.
             let is_behind = (proven + 1..stored_end).contains(&end)
-                && partial_value(&self.data, &path, self.file_offset, end)? == hash;
+                && file
+                    .mask(&self.volume, partial_value(&self.data, &path, self.file_offset, end)?)
+                    == hash;
             return Ok(if is_behind { end } else { proven });
         }
         Ok(proven)

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::GROUP_BYTES;
-use doldam_runtime::disk::{DiskFile, OpenMode};
+use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 use doldam_runtime::planted::{Safeguard, is_off};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -265,6 +265,15 @@ impl PartialReplica {
         Ok(())
     }
 
+    /// Replaces the file with an empty one, before any of its bytes are readable. Returns the former, deleted file.
+    pub(super) fn start_over(&mut self) -> Result<Arc<OpenFile>, StoreError> {
+        let former = Arc::clone(&self.file);
+        assert_eq!(former.length(), 0, "no reader has seen {}", self.key);
+        remove_unfinished(&self.volume, &former.path());
+        self.content = Content::Absent;
+        self.create_file().map(|()| former)
+    }
+
     /// Keeps `bytes`, which must end the block, in memory if they are the whole block and can be packed. Returns
     /// whether it did. They are then not readable, and must not be acknowledged, until the block is published.
     pub(crate) fn hold(&mut self, bytes: &[u8]) -> bool {
@@ -497,11 +506,11 @@ pub(crate) fn link_replacing(volume: &Volume, path: &Path, link: &Path) -> io::R
 }
 
 /// Creates a file at `path`, replacing any file that a failed deletion left there.
-pub(crate) fn create_replacing(volume: &Volume, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-    match volume.disk().open(path, OpenMode::CreateNew) {
+pub(crate) fn create_replacing(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+    match disk.open(path, OpenMode::CreateNew) {
         Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {
-            volume.disk().remove_file(path)?;
-            volume.disk().open(path, OpenMode::CreateNew)
+            disk.remove_file(path)?;
+            disk.open(path, OpenMode::CreateNew)
         }
         opened => opened,
     }

@@ -86,11 +86,12 @@ impl PartialCopies {
         let file = self.take(key)?;
         // Keep less than the whole block, so that the resumed transfer still has a last frame to send.
         let kept = file.length().min(length.saturating_sub(1)) / GROUP_BYTES * GROUP_BYTES;
-        let usable = (kept > 0 && !file.volume.has_failed()).then(|| {
-            let groups = file.groups(kept)?;
-            file.cut(kept, groups.clone())?;
-            Ok::<_, crate::blocks::StoreError>(groups)
-        });
+        let usable =
+            (kept > 0 && !file.volume.has_failed() && file.data().can_resume()).then(|| {
+                let groups = file.groups(kept)?;
+                file.cut(kept, groups.clone())?;
+                Ok::<_, crate::blocks::StoreError>(groups)
+            });
         if let Some(Ok(groups)) = usable {
             return Some((file, groups));
         }

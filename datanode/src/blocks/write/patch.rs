@@ -2,6 +2,7 @@
 //!
 //! The old bytes are either in a replica whose file the new one [shares](super::layer), or in a private copy that is
 //! then changed in place. Either way, only the changed groups are read, verified and hashed, and zeros become holes.
+//! An encrypted file cannot be changed in place, so all groups of such a copy move to a second file.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use doldam_proto::limits::GROUP_BYTES;
 
 use super::assembly::{Assembled, Assembly};
 use super::layer::Layer;
-use super::open::groups_match_hash;
+use super::open::{OpenFile, groups_match_hash};
 use super::partial::PartialReplica;
 use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
@@ -43,7 +44,8 @@ pub(crate) struct Patcher {
 }
 
 enum Target {
-    Copy(Box<PartialReplica>),
+    /// The new replica, and the file with the old bytes unless that is its own.
+    Copy(Box<PartialReplica>, Option<Arc<OpenFile>>),
     Layer(Box<Layer>),
 }
 
@@ -79,9 +81,11 @@ impl Patcher {
 
     /// Starts on `copy`, which has all the old bytes that the block keeps.
     pub(crate) fn on_copy(request: &PatchBlock, copy: Assembly) -> Result<Self, StoreError> {
-        let (partial, tree) = copy.into_parts()?;
+        let (mut partial, tree) = copy.into_parts()?;
+        let must_move = partial.volume.encryption.is_encrypted() && tree.length() > 0;
+        let former = must_move.then(|| partial.start_over()).transpose()?;
         let (store, old) = (Arc::clone(&partial.store), (tree.groups().to_vec(), tree.length()));
-        Ok(Self::new(&store, request, old, Target::Copy(Box::new(partial))))
+        Ok(Self::new(&store, request, old, Target::Copy(Box::new(partial), former)))
     }
 
     fn new(
@@ -139,7 +143,7 @@ impl Patcher {
         let tree = BlockTree::finished(file_offset, length, groups, first_root);
         let digest = tree.digest().ok_or(StoreError::TooShort { key, length: 1 })?;
         match target {
-            Target::Copy(partial) => drop(partial.publish(&tree, &digest, true)?),
+            Target::Copy(partial, _) => drop(partial.publish(&tree, &digest, true)?),
             Target::Layer(layer) => layer.publish(&tree, &digest)?,
         }
         Ok(Assembled { length, digest, durable: true })
@@ -160,6 +164,7 @@ impl Patcher {
             let group_end = start + self.next_group_bytes() as u64;
             // The digest of a file with one group does not follow from that group's hash.
             let is_unchanged = self.changing.is_none()
+                && !matches!(self.target, Target::Copy(_, Some(_)))
                 && self.length > GROUP_BYTES
                 && group_end <= self.kept
                 && group_end == self.old.1.min(start + GROUP_BYTES);
@@ -177,8 +182,8 @@ impl Patcher {
             match &mut self.target {
                 Target::Layer(layer) => layer.write(index, if is_hole { &[] } else { bytes })?,
                 // The last group gives the file its length.
-                Target::Copy(_) if is_hole && group_end < self.length => {}
-                Target::Copy(partial) => partial.write(start, bytes)?,
+                Target::Copy(..) if is_hole && group_end < self.length => {}
+                Target::Copy(partial, _) => partial.write(start, bytes)?,
             }
             self.groups.push(value.chaining_value);
             self.first_root = self.first_root.or(value.root_value);
@@ -199,8 +204,8 @@ impl Patcher {
                 if is_intact { Ok(bytes) } else { Err(StoreError::Damaged { key, what }) }
             };
             bytes = match &self.target {
-                Target::Copy(partial) => {
-                    let file = partial.file();
+                Target::Copy(partial, former) => {
+                    let file = former.as_ref().unwrap_or(partial.file());
                     verified(self.key, file.data().read_range(&file.path(), range)?)?
                 }
                 Target::Layer(layer) => {

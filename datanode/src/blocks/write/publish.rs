@@ -179,7 +179,8 @@ impl PartialReplica {
 
     fn write_sidecar(&mut self, aside: &Path, bytes: &[u8], sync: bool) -> Result<(), StoreError> {
         let failed = |during| StoreError::disk(aside, during);
-        let side = create_replacing(&self.volume, aside).map_err(failed("creating a sidecar"))?;
+        let side = create_replacing(self.volume.sealing_disk(), aside)
+            .map_err(failed("creating a sidecar"))?;
         side.write_all_at(bytes, 0).map_err(failed("writing a sidecar"))?;
         if sync && !is_planted(Bug::AckBeforeSync) {
             self.sync_data()?;

@@ -10,7 +10,8 @@
 //! A data file may have several hard links. An append continues in the replica's own file, after the replica's end.
 //! Both blocks stay valid, because each records its own length. For that reason, bytes below the length of any other
 //! local copy of the block are never overwritten or truncated. If a takeover would require that, the prefix is copied
-//! to a new file instead, as is that of a packed replica, and of one whose file may have [layers](super::layer).
+//! to a new file instead, as is that of a packed replica, and of one whose file may have [layers](super::layer)
+//! or has a full encryption header.
 
 use std::io;
 use std::path::Path;
@@ -177,8 +178,8 @@ impl BlockStore {
             copied.inherit_durability(&file);
             return Ok((copied, tree));
         }
-        let file = if file.is_doubtful() {
-            // A sync of this file may have failed, so it must be copied. A client may rely on these bytes being
+        let file = if file.is_doubtful() || !file.data().can_resume() {
+            // After a sync that may have failed, the file must be copied. A client may rely on these bytes being
             // durable, so the copy must be synced. `copy_to` does that if the copy keeps the old name.
             let data = file.data();
             let path = file.path();
@@ -221,8 +222,9 @@ impl BlockStore {
         let extending = self.disks.storage(replica.volume).files.extending();
         let has_layers = || Ok::<_, io::Error>(data.len()? > replica.length && data.is_shared()?);
         if is_packed
+            || !data.can_resume()
             || !may_share_file(&self.map.lock().held_with_corrupt(key), source, start.length)
-            || replica.sidecar.slots()?.is_some()
+            || replica.sidecar.placements()?.is_some()
             || has_layers().unwrap_or(true)
         {
             drop(extending);

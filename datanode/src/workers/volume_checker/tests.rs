@@ -1,8 +1,8 @@
 //! Tests data directories that fail, disappear, fill up or hang while no client is writing.
 
 use super::*;
-use crate::blocks::startup::open_directories;
 use crate::testing::cluster::{TestNode, key, short};
+use crate::testing::open_directories;
 use crate::testing::{Operation, bytes, store_block, try_store_block};
 
 async fn node() -> TestNode {

@@ -28,7 +28,7 @@
 {{- if and .Values.namenodes.keytabSecret (not .Values.secure) }}
   {{- fail "Kerberos needs a secured cluster: remove namenodes.keytabSecret, or install with secure=true" }}
 {{- end }}
-{{- $owned := "advertise dir dirs host http join join_token_file listen metrics_listen name namenodes rack secure" }}
+{{- $owned := "advertise dir dirs disk_key_file host http join join_token_file listen metrics_listen name namenodes rack secure" }}
 {{- range $section := list "namenodes" "datanodes" "s3" }}
   {{- range splitList " " $owned }}
     {{- if hasKey (index $.Values $section).settings . }}
@@ -61,6 +61,9 @@
     {{- if ne $installed (index $.Values $key) }}
       {{- fail (printf "%s cannot be changed after the installation: set it to %v" $key $installed) }}
     {{- end }}
+  {{- end }}
+  {{- if and (contains "disk_key_file" (get .data "datanode.toml")) (not (include "doldam.encrypts" $)) }}
+    {{- fail "encryption cannot be turned off, because the volumes need their key: set it to true" }}
   {{- end }}
 {{- end }}
 {{- if not .Values.hooks.decommission }}

@@ -38,6 +38,11 @@ labels:
 {{ pick .Values "secure" "clusterDomain" | toJson }}
 {{- end }}
 
+{{/* Empty unless the datanodes encrypt. `--reuse-values` from an older chart leaves the value unset. */}}
+{{- define "doldam.encrypts" -}}
+{{- if and .Values.secure .Values.encryption }}true{{ end }}
+{{- end }}
+
 {{- define "doldam.datanodeCount" -}}
 {{- $count := 0 }}
 {{- range .Values.datanodes.racks }}{{ $count = add $count .replicas }}{{ end }}
@@ -64,6 +69,9 @@ labels:
     {{- $_ = set $settings "backup_interval" $values.namenodes.backups.interval }}
     {{- $_ = set $settings "backup_keep" $values.namenodes.backups.keep }}
   {{- end }}
+{{- end }}
+{{- if and (eq $role "datanode") (include "doldam.encrypts" (first .)) }}
+  {{- $_ := set $settings "disk_key_file" "/secrets/disk/disk.key" }}
 {{- end }}
 {{- $own := get (dict "namenode" $values.namenodes "datanode" $values.datanodes "s3" $values.s3) $role -}}
 [{{ $role }}]

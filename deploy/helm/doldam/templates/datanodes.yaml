@@ -54,11 +54,18 @@ spec:
           {{- include "doldam.probes" $ | nindent 10 }}
           volumeMounts:
             {{- include "doldam.serverMounts" $server | nindent 12 }}
+            {{- if include "doldam.encrypts" $ }}
+            - { name: key, mountPath: /secrets/disk, readOnly: true }
+            {{- end }}
             {{- range $disks }}
             - { name: disk{{ . }}, mountPath: /disk{{ . }} }
             {{- end }}
       volumes:
         {{- include "doldam.serverVolumes" $server | nindent 8 }}
+        {{- if include "doldam.encrypts" $ }}
+        - name: key
+          secret: { secretName: {{ include "doldam.name" $ }}-disk-key, optional: true, defaultMode: 0440 }
+        {{- end }}
   volumeClaimTemplates:
     {{- range $disks }}
     {{- include "doldam.claim" (list $ "datanode" (printf "disk%d" .) $rack.storage) | nindent 4 }}

@@ -70,7 +70,14 @@ spec:
         {{- if .Values.secure }}
         - name: publish-secrets
           {{- include "doldam.container" (list . .Values.hooks.resources) | nindent 10 }}
-          args: [namenode, publish-secrets, --dir=/data/namenode, --secret-prefix={{ $name }}]
+          args:
+            - namenode
+            - publish-secrets
+            - --dir=/data/namenode
+            - --secret-prefix={{ $name }}
+            {{- if include "doldam.encrypts" . }}
+            - --disk-key
+            {{- end }}
           volumeMounts:
             - { name: data, mountPath: /data, readOnly: true }
             - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }

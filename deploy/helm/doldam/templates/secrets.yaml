@@ -1,5 +1,6 @@
 {{- if .Values.secure }}
 {{- $secrets := list "admin" "namenode-token" "datanode-token" "gateway-token" }}
+{{- if include "doldam.encrypts" . }}{{ $secrets = append $secrets "disk-key" }}{{ end }}
 {{- range $secrets }}
 ---
 # `publish-secrets` fills it. It has no `data` field, so that Helm never owns or resets the content.

@@ -50,9 +50,6 @@ impl Call<'_> {
         match operation {
             Operation::GetPublicAccessBlock => absent(Code::NoSuchPublicAccessBlockConfiguration),
             Operation::GetBucketOwnershipControls => absent(Code::OwnershipControlsNotFoundError),
-            Operation::GetBucketEncryption => {
-                absent(Code::ServerSideEncryptionConfigurationNotFoundError)
-            }
             Operation::GetBucketReplication => absent(Code::ReplicationConfigurationNotFoundError),
             Operation::GetBucketWebsite => absent(Code::NoSuchWebsiteConfiguration),
             Operation::GetBucketLogging => empty("BucketLoggingStatus"),

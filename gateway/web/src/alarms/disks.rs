@@ -1,6 +1,6 @@
-//! Alarms about data directories that were added, drained or removed, or have inaccessible replicas.
+//! Alarms about data directories that were added, drained or removed, lack protection, or have inaccessible replicas.
 
-use doldam_client::{ClusterStatus, DiskReport, DiskState};
+use doldam_client::{ClusterStatus, DiskEncryption, DiskReport, DiskState};
 
 use super::{Alarm, Severity, listed};
 
@@ -25,6 +25,20 @@ pub(super) fn all(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
             "datanodes cannot open replicas, which may be intact",
             "restore the access on the datanode's machine; the replicas then count again",
             &|disk| disk.state == DiskState::InService && disk.problem.is_some(),
+        ),
+        alarm(
+            Severity::Warning,
+            "plain data directories take no new replicas, because the cluster requires encryption",
+            "replace them with encrypted ones, as docs/encryption.md describes",
+            &|disk| {
+                disk.state == DiskState::InService && disk.encryption == DiskEncryption::Excluded
+            },
+        ),
+        alarm(
+            Severity::Warning,
+            "encrypted data directories share a disk with the machine key that unlocks them",
+            "move `disk_key_file` to another disk, and run `doldam admin security rotate disk-key`",
+            &|disk| disk.state == DiskState::InService && disk.has_key_on_disk,
         ),
         alarm(
             Severity::Notice,

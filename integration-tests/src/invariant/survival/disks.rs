@@ -9,6 +9,7 @@ use doldam_datanode::inspect;
 use doldam_proto::digest::block::subtree_value;
 
 use super::listing::ListedBlock;
+use crate::invariant::contents::each_file;
 use crate::invariant::stored_replicas::{
     Found, each_open_block, each_replica, group_hashes, is_in,
 };
@@ -71,7 +72,7 @@ fn each_usable_copy(world: &World, mut see: impl FnMut(usize, &Found<'_>)) {
         each_replica(world, server, |copy| {
             let is_usable = match copy.packed {
                 Some(record) => !record.is_quarantined,
-                None => sidecars.contains(&copy.file.path().with_extension("")),
+                None => sidecars.contains(&copy.file().path().with_extension("")),
             };
             if is_usable {
                 see(datanode, copy);
@@ -84,10 +85,11 @@ fn each_usable_copy(world: &World, mut see: impl FnMut(usize, &Found<'_>)) {
 /// Returns the paths, without their extensions, of the valid sidecars outside the quarantine.
 pub(in crate::invariant) fn valid_sidecars(server: &Server) -> BTreeSet<PathBuf> {
     let mut paths = BTreeSet::new();
-    server.machine.each_file(is_in(&["blocks"]), |file| {
-        let is_sidecar = matches!(file.name.rsplit_once('.'), Some((_, "side" | "unsynced")));
+    each_file(server, is_in(&["blocks"]), |file| {
+        let is_sidecar =
+            matches!(file.stored.name.rsplit_once('.'), Some((_, "side" | "unsynced")));
         if is_sidecar && inspect::sidecar(&file.bytes(u64::MAX)).is_ok() {
-            paths.insert(file.path().with_extension(""));
+            paths.insert(file.stored.path().with_extension(""));
         }
     });
     paths

@@ -128,6 +128,9 @@ pub(in crate::simulation) async fn prepare(world: &World) -> Result<(), Box<dyn 
     let token =
         admin.create_join_token(ServerRole::Namenode, Duration::from_hours(24), 1000).await?;
     world.mixed.tokens.join_token.replace(Some(token));
+    let token =
+        admin.create_join_token(ServerRole::Datanode, Duration::from_hours(24), 1000).await?;
+    world.mixed.encryption.join_token.replace(Some(token));
     Ok(())
 }
 

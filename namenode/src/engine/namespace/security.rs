@@ -13,11 +13,11 @@ mod users;
 use doldam_proto::FsError;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::security_command::Change;
-use doldam_proto::wire::{Done, EnableSecurity, SecurityCommand, SecurityRecord};
+use doldam_proto::wire::{DiskEncryption, Done, EnableSecurity, SecurityCommand, SecurityRecord};
 
 use super::NamespaceError;
 use super::transaction::Transaction;
-use crate::engine::records::security;
+use crate::engine::records::{format, security};
 
 pub(super) fn apply(
     txn: &mut Transaction<'_>,
@@ -46,6 +46,7 @@ pub(super) fn apply(
         Change::RevokeServer(key_id) => servers::revoke(txn, &mut record, key_id)?,
         Change::ForgetGateway(key_id) => servers::forget(txn, key_id)?,
         Change::Kerberos(command) => kerberos::apply(txn, &mut record, command)?,
+        Change::Disks(added) => add_disk_encryption(txn, &mut record, added)?,
         Change::ReplaceSecrets(secrets) => {
             if Some(secrets.version) != record.secrets.as_ref().map(|it| it.version + 1) {
                 let why = "another change of the cluster's keys is in progress".to_owned();
@@ -83,6 +84,23 @@ fn enable(
     kerberos::deny(txn, record)?;
     command.users.iter().try_for_each(|user| users::set(txn, user))?;
     command.first_key.iter().try_for_each(|key| users::add_key(txn, key))
+}
+
+/// Nothing ever removes a recovery key, not even a reset of the cluster's security.
+fn add_disk_encryption(
+    txn: &mut Transaction<'_>,
+    record: &mut SecurityRecord,
+    added: &DiskEncryption,
+) -> Result<(), NamespaceError> {
+    let disks = record.disks.get_or_insert_default();
+    for key in &added.recovery_keys {
+        if disks.recovery_keys.iter().all(|known| known.id != key.id) {
+            disks.recovery_keys.push(key.clone());
+        }
+    }
+    disks.rotation = disks.rotation.max(added.rotation);
+    disks.stage = disks.stage.max(added.stage);
+    Ok(format::raise(&mut txn.set, format::SAFE_DEFAULTS)?)
 }
 
 fn refuse(object: impl Into<String>, why: impl Into<String>) -> NamespaceError {

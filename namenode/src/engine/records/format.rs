@@ -9,8 +9,8 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 /// The oldest version that this release writes.
 pub(crate) const BASELINE: u32 = 4;
-/// The version that adds history, S3 versions, patches, locks, the records `clock`, `history` and `self_formatted`, and
-/// the commands of feature level 14 that keep data private.
+/// The version that adds history, S3 versions, patches, locks, encryption at rest, the records `clock`, `history` and
+/// `self_formatted`, and the commands of feature level 14 that keep data private.
 pub(crate) const SAFE_DEFAULTS: u32 = 5;
 /// The newest version that this release reads.
 pub(crate) const NEWEST: u32 = SAFE_DEFAULTS;

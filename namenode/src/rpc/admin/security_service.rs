@@ -2,6 +2,7 @@
 //! has checked each caller.
 
 mod delegation;
+mod encryption;
 mod kerberos;
 mod logins;
 mod manage;
@@ -13,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::security::{SESSION_LIFETIME, short_id};
+use doldam_proto::security::{SESSION_LIFETIME, ServerRole, short_id};
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::security_service_server::SecurityService;
 use doldam_proto::wire::{self, Grant};
 use tonic::{Request, Response, Status};
@@ -87,23 +89,36 @@ service!(
             &self,
             request: Request<wire::EnrollRequest>,
         ) -> Result<Response<Grant>, Status> {
-
+            let begun = self.audit.as_ref().filter(|_| request.get_ref().locked.is_some()).map(|audit| {
+                let about = vec!["unlock data directories".to_owned(), request.get_ref().address.clone()];
+                (audit, audit.begin(Method::Enroll, request.metadata(), request.extensions(), &[&about]))
+            });
             let answer = async {
-                let (Invitation(role, hash), request) = (checked(&request)?, request.into_inner());
+                let (Invitation(role, hash), mut request) = (checked(&request)?, request.into_inner());
+                if let Some(locked) = request.locked.take().filter(|_| role == ServerRole::Datanode) {
+                    self.security_admin.disks.readmit(&request, locked, &hash).await?;
+                }
                 let address = request.address.clone();
                 let grant = self.role.security.enroll(&self.driver, role, hash, request).await?;
                 info!(role = role.name(), address, "a server enrolled");
                 Ok(Grant { namenodes: self.role.namenodes(), ..grant })
             };
-            self.responder.answer(Method::Enroll, answer).await
+            self.responder.answer_audited(Method::Enroll, begun, answer).await
         }
 
         async fn sync(&self, request: Request<wire::SyncRequest>) -> Result<Response<Grant>, Status> {
 
             let answer = async {
                 let Server(server) = checked(&request)?;
-                let grant =
+                let mut grant =
                     self.role.security.sync(&self.driver, &server.key_id, request.into_inner()).await?;
+                if grant.encryption() == Stage::Required {
+                    self.security_admin.disks.complete().await?;
+                }
+                // Gateways report the stage to their clients.
+                if grant.node_id == 0 {
+                    grant.set_encryption(self.security_admin.disks.actual(grant.encryption()));
+                }
                 Ok(Grant { namenodes: self.role.namenodes(), ..grant })
             };
             self.responder.answer(Method::Sync, answer).await

@@ -10,7 +10,9 @@ use doldam_proto::group::MEMBERS_MAX;
 use doldam_proto::id::ClusterId;
 use doldam_proto::security::{AUTHORIZATION_KEY, JoinToken, REVOKED_KEY, ServerRole, is_host_name};
 use doldam_proto::wire::security_service_client::SecurityServiceClient;
-use doldam_proto::wire::{EnrollRequest, Grant, ServerReport, SyncRequest};
+use doldam_proto::wire::{
+    DiskKeysReport, EnrollRequest, Grant, LockedDirectory, ServerReport, SyncRequest,
+};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 use tracing::warn;
@@ -100,6 +102,10 @@ pub struct Enrollment {
     is_revoked: bool,
     /// Whether this server enrolls again by itself, so that the leader may forget it.
     reenrolls: bool,
+    /// What a datanode with encrypted directories adds to its reports.
+    pub disk_keys: Option<DiskKeysReport>,
+    /// The locked directory with which a datanode enrolls in place of its former key.
+    pub locked: Option<LockedDirectory>,
 }
 
 impl Enrollment {
@@ -122,6 +128,8 @@ impl Enrollment {
             is_unauthenticated: false,
             is_revoked: false,
             reenrolls: false,
+            disk_keys: None,
+            locked: None,
         }
     }
 
@@ -170,7 +178,8 @@ impl Enrollment {
         bearer.set_sensitive(true);
         let ServerDescription { address, node_uuid, host_names, .. } = self.server.clone();
         let public_key = self.identity.public_key().await?;
-        let message = EnrollRequest { public_key, address, node_uuid, host_names };
+        let locked = self.locked.clone();
+        let message = EnrollRequest { public_key, address, node_uuid, host_names, locked };
         self.leader = None;
         let grant = self.call(&net, |mut service| {
             let mut request = Request::new(message.clone());
@@ -228,6 +237,7 @@ impl Enrollment {
             host_names,
             renew,
             kerberos: None,
+            disk_keys: self.disk_keys.clone(),
         }
     }
 

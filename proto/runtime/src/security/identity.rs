@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use doldam_proto::id::ClusterId;
 use doldam_proto::security::JoinToken;
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::{Certificate, Grant, IdentityRecord, ServerReport};
 use parking_lot::Mutex;
 use ring::rand::SystemRandom;
@@ -21,10 +22,12 @@ use crate::tasks::run_blocking;
 
 const FILE_NAME: &str = "identity";
 
+/// A copy of the identity: the disk that it is read through, which may encrypt it, and its path.
+type IdentityFile = (Arc<dyn Disk>, PathBuf);
+
 /// A server's security identity. A copy is stored as `security/identity` in each of the server's directories.
 pub struct Identity {
-    disk: Arc<dyn Disk>,
-    files: Mutex<Vec<PathBuf>>,
+    files: Mutex<Vec<IdentityFile>>,
     tls: Tls,
     record: Mutex<IdentityRecord>,
     required: AtomicBool,
@@ -40,9 +43,18 @@ impl Identity {
     /// # Errors
     /// Fails if a copy is unreadable or damaged, and there is no good copy.
     pub fn open(disk: Arc<dyn Disk>, dirs: &[PathBuf]) -> Result<Self, FileError> {
+        Self::open_in(dirs.iter().map(|dir| (Arc::clone(&disk), dir.clone())).collect())
+    }
+
+    /// Like [`open`](Self::open), for directories that each have their own view of the disk. Without any, the
+    /// identity is only in memory.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_in(dirs: Vec<(Arc<dyn Disk>, PathBuf)>) -> Result<Self, FileError> {
         let files = files_in(dirs);
         let (mut copies, mut failure) = (Vec::<IdentityRecord>::new(), None);
-        for file in &files {
+        for (disk, file) in &files {
             match secret_file::read(disk.as_ref(), file) {
                 Ok(copy) => copies.extend(copy),
                 // Ignore an unusable directory. The server reports it separately, and may run without it.
@@ -57,9 +69,8 @@ impl Identity {
             (record, _) => record.unwrap_or_default(),
         };
         let (tls, required) = (Tls::default(), record.required.into());
-        install(&tls, &record).map_err(|error| FileError::of("read", &files[0])(error))?;
+        install(&tls, &record).map_err(|error| FileError::of("read", &files[0].1)(error))?;
         Ok(Self {
-            disk,
             files: files.into(),
             tls,
             record: record.into(),
@@ -82,6 +93,11 @@ impl Identity {
     /// Returns whether the cluster refuses connections without TLS. Once true, this stays true.
     pub fn is_required(&self) -> bool {
         self.required.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the cluster stores every replica encrypted, as of the last grant.
+    pub fn is_all_encrypted(&self) -> bool {
+        self.record.lock().all_encrypted
     }
 
     /// Returns the server's current certificate, if it has one.
@@ -157,6 +173,7 @@ impl Identity {
             record.certificate = grant.certificate.clone().or(record.certificate.take());
             record.roots.clone_from(&grant.roots);
             record.required |= grant.required;
+            record.all_encrypted = grant.encryption() == Stage::Complete;
             if let Some(token) = token {
                 record.join_token_hash = token.secret.hash().as_bytes().to_vec().into();
             }
@@ -168,19 +185,19 @@ impl Identity {
     ///
     /// # Errors
     /// Fails, and deletes nothing, if it cannot be stored in any of `dirs`.
-    pub async fn move_to(&self, dirs: &[PathBuf]) -> Result<(), FileError> {
+    pub async fn move_to(&self, dirs: Vec<(Arc<dyn Disk>, PathBuf)>) -> Result<(), FileError> {
         let _storing = self.storing.lock().await;
         if dirs.is_empty() {
             return Err(self.error(io::Error::other("no other directory works")));
         }
-        let (disk, record) = (Arc::clone(&self.disk), self.record.lock().clone());
+        let record = self.record.lock().clone();
         let (old, new) = (self.files.lock().clone(), files_in(dirs));
         let moved = run_blocking(move || {
             if record == IdentityRecord::default() {
                 return Ok(new);
             }
-            write_copies(disk.as_ref(), &new, &record)?;
-            for file in old.iter().filter(|file| !new.contains(file)) {
+            write_copies(&new, &record)?;
+            for (disk, file) in old.iter().filter(|old| new.iter().all(|new| new.1 != old.1)) {
                 if let Some(cause) =
                     disk.remove_file(file).err().filter(|it| it.kind() != io::ErrorKind::NotFound)
                 {
@@ -205,9 +222,8 @@ impl Identity {
         // clients.
         self.required.store(record.required, Ordering::Release);
         install(&Tls::default(), &record).map_err(|error| self.error(error))?;
-        let (disk, files, stored) =
-            (Arc::clone(&self.disk), self.files.lock().clone(), record.clone());
-        let written = run_blocking(move || write_copies(disk.as_ref(), &files, &stored)).await;
+        let (files, stored) = (self.files.lock().clone(), record.clone());
+        let written = run_blocking(move || write_copies(&files, &stored)).await;
         written.map_err(|panicked| self.error(io::Error::other(panicked)))??;
         install(&self.tls, &record).map_err(|error| self.error(error))?;
         *self.record.lock() = record;
@@ -215,18 +231,20 @@ impl Identity {
     }
 
     fn error(&self, source: io::Error) -> FileError {
-        FileError::of("write", &self.files.lock()[0])(source)
+        let first = self.files.lock().first().map_or_else(|| FILE_NAME.into(), |it| it.1.clone());
+        FileError::of("write", &first)(source)
     }
 }
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Identity").field("files", &self.files).finish_non_exhaustive()
+        formatter.debug_struct("Identity").finish_non_exhaustive()
     }
 }
 
-fn files_in(dirs: &[PathBuf]) -> Vec<PathBuf> {
-    dirs.iter().map(|dir| dir.join(secret_file::DIRECTORY).join(FILE_NAME)).collect()
+fn files_in(dirs: Vec<(Arc<dyn Disk>, PathBuf)>) -> Vec<IdentityFile> {
+    let file = |dir: PathBuf| dir.join(secret_file::DIRECTORY).join(FILE_NAME);
+    dirs.into_iter().map(|(disk, dir)| (disk, file(dir))).collect()
 }
 
 fn install(tls: &Tls, record: &IdentityRecord) -> io::Result<()> {
@@ -238,15 +256,11 @@ fn install(tls: &Tls, record: &IdentityRecord) -> io::Result<()> {
 
 /// Writes the identity to each of `files`, and succeeds if at least one write does. A data directory that has
 /// disappeared is not recreated.
-fn write_copies(
-    disk: &dyn Disk,
-    files: &[PathBuf],
-    record: &IdentityRecord,
-) -> Result<(), FileError> {
-    let write = |file: &PathBuf| {
+fn write_copies(files: &[IdentityFile], record: &IdentityRecord) -> Result<(), FileError> {
+    let write = |(disk, file): &IdentityFile| {
         let exists = file.ancestors().nth(2).map_or(Ok(()), |dir| disk.space(dir).map(drop));
         exists.map_err(FileError::of("write", file))?;
-        secret_file::write(disk, file, record)
+        secret_file::write(disk.as_ref(), file, record)
     };
     let mut failures: Vec<FileError> = files.iter().filter_map(|file| write(file).err()).collect();
     if failures.len() == files.len() {

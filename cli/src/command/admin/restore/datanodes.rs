@@ -3,9 +3,12 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use doldam_namenode::backup::{DOWNLOAD_NAME, prepare_target};
-use doldam_namenode::datanode_backups::{Catalog, CatalogError, FoundBackup, Source};
-use doldam_runtime::backups::Shelf;
+use doldam_namenode::backup::{DOWNLOAD_NAME, prepare_target, recovery_keys};
+use doldam_namenode::datanode_backups::{
+    Catalog, CatalogError, DirectoryKeys, FoundBackup, Source,
+};
+use doldam_runtime::backups::{Shelf, stem};
+use doldam_runtime::encryption::{KeyFile, MachineKey, RecoveryKeys};
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
 use tempfile::TempPath;
@@ -41,6 +44,22 @@ pub(super) struct DatanodeArgs {
     number: Option<u64>,
 }
 
+/// The keys that reach the backups. The datanode's settings may name a machine key too.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct Keys {
+    /// Use this saved copy of a secured cluster's `security/cluster.key`, and install it in DIR.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster_key: Option<PathBuf>,
+
+    /// Without --cluster-key, unlock encrypted data directories with this machine key [default: the datanode's].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) disk_key_file: Option<PathBuf>,
+
+    /// If both keys are lost, unlock them with this earlier backup file.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) recovery_key: Option<PathBuf>,
+}
+
 /// A backup on the datanodes.
 #[derive(Debug, Serialize)]
 struct DatanodeBackupRecord {
@@ -69,12 +88,8 @@ impl fmt::Display for DatanodeBackupRecord {
 }
 
 /// Prints the backups, the newest first.
-pub(super) async fn list(
-    session: &mut Session,
-    args: &DatanodeArgs,
-    cluster_key: Option<PathBuf>,
-) -> CommandResult {
-    for backup in search(session, &args.from, cluster_key).await?.backups() {
+pub(super) async fn list(session: &mut Session, args: &DatanodeArgs, keys: &Keys) -> CommandResult {
+    for backup in search(session, &args.from, keys).await?.backups() {
         let descriptor = backup.descriptor();
         session.output.record(&DatanodeBackupRecord {
             number: descriptor.number,
@@ -91,13 +106,45 @@ pub(super) async fn list(
 pub(super) async fn download(
     session: &Session,
     args: &DatanodeArgs,
-    cluster_key: Option<PathBuf>,
+    keys: &Keys,
     dir: &Path,
 ) -> Result<TempPath, CommandError> {
-    let catalog = search(session, &args.from, cluster_key).await?;
+    let catalog = search(session, &args.from, keys).await?;
     let backup = choose(&catalog, args.number)?;
     prepare_target(session.seams.disk.as_ref(), dir).map_err(backup_error)?;
     fetch(session, &catalog, backup, &dir.join(DOWNLOAD_NAME)).await
+}
+
+/// Returns the encrypted data directory whose shelf has `file`, if there is one.
+pub(crate) fn encrypted_directory_of(session: &Session, file: &Path) -> Option<PathBuf> {
+    let (disk, file) = (&session.seams.disk, file.canonicalize().ok()?);
+    let directory = file.ancestors().nth(2)?;
+    let is_shelved = file.starts_with(Shelf::new(disk.clone(), directory).dir());
+    (is_shelved && KeyFile::exists(&**disk, directory)).then(|| directory.to_owned())
+}
+
+/// Decrypts the backup `file` of the data `directory` to `path`, which is deleted when the result is dropped.
+pub(crate) async fn decrypt(
+    session: &Session,
+    directory: &Path,
+    file: &Path,
+    keys: &Keys,
+    path: &Path,
+) -> Result<TempPath, CommandError> {
+    let catalog = search(session, &[directory.display().to_string()], keys).await?;
+    let is_named =
+        |it: &&FoundBackup| file.file_stem().is_some_and(|name| *name == *stem(it.descriptor()));
+    let backup = catalog.backups().find(is_named).ok_or_else(|| {
+        let what = format!("{} is encrypted, and its .info file is missing", file.display());
+        CommandError::request(what, "copy the whole directory `backups`, or use another backup")
+    })?;
+    fetch(session, &catalog, backup, path).await.map_err(|error| match &keys.cluster_key {
+        Some(key) => {
+            let what = format!("with {}: {}", key.display(), error.one_line());
+            CommandError::request(what, error.next_step())
+        }
+        None => error,
+    })
 }
 
 /// Downloads `backup` to the file `path`, which is deleted when the result is dropped.
@@ -170,13 +217,26 @@ pub(crate) fn choose(catalog: &Catalog, number: Option<u64>) -> Result<&FoundBac
 pub(crate) async fn search(
     session: &Session,
     from: &[String],
-    cluster_key: Option<PathBuf>,
+    keys: &Keys,
 ) -> Result<Catalog, CommandError> {
     let mut sources = Vec::new();
     for text in from {
         sources.extend(sources_of(session, text)?);
     }
-    let catalog = Catalog::search(session.seams.clone(), sources, cluster_key).await;
+    let own = &session.file.datanode;
+    let machine =
+        MachineKey::of(&session.seams, keys.disk_key_file.as_deref(), None).or_else(|| {
+            MachineKey::of(
+                &session.seams,
+                own.disk_key_file.as_deref(),
+                own.disk_key_command.as_deref(),
+            )
+        });
+    let recovery = keys.recovery_key.as_deref().map(|file| read_recovery_keys(session, file));
+    let recovery = recovery.transpose()?.unwrap_or_default();
+    let disk_keys = DirectoryKeys { machine, recovery };
+    let catalog =
+        Catalog::search(session.seams.clone(), sources, keys.cluster_key.clone(), disk_keys).await;
     let catalog =
         catalog.map_err(|error| failure("cannot search the datanodes", &[error], SOURCES_STEP))?;
     if catalog.backups().next().is_none() {
@@ -186,6 +246,22 @@ pub(crate) async fn search(
         session.messages.warn(&format!("skipped a datanode: {}", with_causes(skipped)));
     }
     Ok(catalog)
+}
+
+/// Reads the file of --recovery-key.
+pub(crate) fn read_recovery_keys(
+    session: &Session,
+    file: &Path,
+) -> Result<RecoveryKeys, CommandError> {
+    let keys = recovery_keys(&*session.seams.disk, file).map_err(backup_error)?;
+    if keys.0.is_empty() {
+        let what = format!("{} has no recovery key", file.display());
+        return Err(CommandError::request(
+            what,
+            "pass the saved security/cluster.key, or a backup from after encryption was completed",
+        ));
+    }
+    Ok(keys)
 }
 
 /// Interprets one value of `--from`. An existing directory wins over a host of the same name.
@@ -214,6 +290,10 @@ fn failure(what: &str, causes: &[CatalogError], next_step: &str) -> CommandError
         CatalogError::WrongKey(_) | CatalogError::KeyFile(_) => {
             Some("pass the newest copy of this cluster's security/cluster.key; an open cluster has none")
         }
+        CatalogError::Locked(..) => Some(
+            "pass the saved security/cluster.key with --cluster-key, that machine's key with --disk-key-file, or an \
+             earlier backup file with --recovery-key",
+        ),
         _ => None,
     });
     let causes: Vec<String> = causes.iter().map(|cause| with_causes(cause)).collect();

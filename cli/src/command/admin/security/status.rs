@@ -10,6 +10,7 @@ use doldam_client::security::{
 use doldam_runtime::config::HumanDuration;
 use serde::Serialize;
 
+use super::encryption;
 use crate::output::table::table;
 use crate::output::time::utc;
 
@@ -58,6 +59,7 @@ impl fmt::Display for SecurityRecord {
         writeln!(formatter, "block key    from {}", utc(status.block_key_created_ms))?;
         let hadoop = if status.allows_hadoop_tokens { "tokens allowed" } else { "tokens denied" };
         writeln!(formatter, "hdfs://      {hadoop}")?;
+        writeln!(formatter, "encryption   {}", encryption::describe(status.encryption))?;
         writeln!(formatter, "join tokens  {} valid\n", status.join_tokens)?;
         let rows = status.servers.iter().map(|server| row(server, status.time_ms)).collect();
         formatter.write_str(&table(

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use doldam_client::security::Encryption;
 use doldam_proto::id::ClusterId;
 use doldam_proto::security::{AccessKey, JoinToken, ServerRole, short_id};
 use doldam_proto::wire::{JoinTokenStatus, KeyringRecord};
@@ -21,6 +22,7 @@ const CLUSTER_ID: &str = "cluster-id";
 pub(super) const CREDENTIALS: &str = "admin.credentials";
 const CA: &str = "ca.crt";
 const TOKEN: &str = "token";
+const DISK_KEY: &str = "disk.key";
 
 /// Entries of a Secret. No value is empty.
 pub(super) type Data = BTreeMap<String, Vec<u8>>;
@@ -39,6 +41,7 @@ pub(super) struct ClusterState {
     pub(super) admin_keys: Vec<String>,
     pub(super) is_admin_disabled: bool,
     pub(super) tokens: Vec<JoinTokenStatus>,
+    pub(super) encryption: Encryption,
 }
 
 /// Refuses a Secret in which an update could replace something that is not from `cluster`.
@@ -96,6 +99,12 @@ impl ClusterState {
     /// Returns the entries to set in a token's Secret.
     pub(super) fn token_changes(&self, stored: &Data, token: &JoinToken) -> Data {
         self.changes(stored, vec![(TOKEN, token.expose().into_bytes())])
+    }
+
+    /// Returns the entries to set in the Secret of the machine key. It gets the `new` one only if it has none.
+    pub(super) fn disk_key_changes(&self, stored: &Data, new: String) -> Data {
+        let key = stored.get(DISK_KEY).cloned().unwrap_or(new.into_bytes());
+        self.changes(stored, vec![(DISK_KEY, key)])
     }
 
     /// Returns the entries to set in the administrator's Secret. Without a `key`, its credentials are left alone.
@@ -177,6 +186,7 @@ mod tests {
             admin_keys: Vec::new(),
             is_admin_disabled: false,
             tokens: vec![JoinTokenStatus { id, expires_ms: 24 * HOUR_MS, uses: 1000 }],
+            encryption: Encryption::Optional,
         }
     }
 
@@ -206,6 +216,13 @@ mod tests {
         assert!(state(&[2, 1]).admin_changes(&stored, None).is_empty());
         let after_reset = keyring(&state(&[3]).admin_changes(&stored, None)).unwrap();
         assert!(after_reset.keys.iter().map(|key| key.id).eq([1, 2, 3]));
+    }
+
+    #[test]
+    fn a_published_machine_key_is_never_replaced() {
+        let stored = state(&[]).disk_key_changes(&Data::new(), "first".to_owned());
+        assert_eq!(stored[DISK_KEY], b"first");
+        assert!(state(&[]).disk_key_changes(&stored, "second".to_owned()).is_empty());
     }
 
     #[test]

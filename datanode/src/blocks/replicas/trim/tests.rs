@@ -4,13 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use doldam_runtime::Seams;
+use doldam_runtime::encryption::DATA_HEADER_BYTES;
 
 use crate::blocks::format::layout::{FileKind, ReplicaName};
-use crate::blocks::startup::{open_directories, scan};
+use crate::blocks::startup::scan;
 use crate::blocks::storage::Storage;
 use crate::engine::startup_plan::Place;
 use crate::server::build_store;
 use crate::testing::open::{Fixture, append, fixture, key, take_over};
+use crate::testing::open_directories;
 use crate::testing::{Operation, bytes, store_block, tree_of};
 
 const LENGTH: usize = 100_000;
@@ -22,7 +24,8 @@ fn data_file(fixture: &Fixture) -> PathBuf {
 }
 
 fn file_bytes(path: &Path) -> usize {
-    fs::metadata(path).unwrap().len() as usize
+    let is_encrypted = path.ancestors().any(|dir| dir.join("KEY").exists());
+    (fs::metadata(path).unwrap().len() - if is_encrypted { DATA_HEADER_BYTES } else { 0 }) as usize
 }
 
 /// Returns a replica of generation 1, whose file has the bytes of an append with generation 2.
@@ -70,4 +73,9 @@ fn a_file_that_a_clone_shares_is_trimmed_only_by_a_start_after_the_clone_is_gone
     let found = scan(&storage).unwrap();
     build_store(vec![storage], vec![found]).replicas.verify(key(1), None).unwrap();
     assert_eq!(file_bytes(&path), LENGTH);
+}
+
+crate::testing::encrypted::also_encrypted! {
+    deleting_an_append_frees_its_bytes_even_on_a_full_disk,
+    a_file_that_a_clone_shares_is_trimmed_only_by_a_start_after_the_clone_is_gone,
 }

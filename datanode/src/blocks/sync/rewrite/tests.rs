@@ -108,3 +108,10 @@ fn a_rewrite_waits_while_the_replica_is_under_recovery() {
     drop(recovery);
     assert_eq!(found.after_sync(), ReplicaState::Final);
 }
+
+crate::testing::encrypted::also_encrypted! {
+    without_free_space_a_replica_stays_unsynced_until_the_next_startup,
+    a_rewrite_does_not_use_space_reserved_for_writers,
+    directory_entries_are_synced_even_without_free_space_for_a_rewrite,
+    a_rewrite_waits_while_the_replica_is_under_recovery,
+}

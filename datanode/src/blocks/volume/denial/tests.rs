@@ -7,10 +7,11 @@ use doldam_runtime::disk::unreliable::EACCES;
 use tempfile::TempDir;
 
 use crate::blocks::StoreError;
-use crate::blocks::startup::{open_directories, scan};
+use crate::blocks::startup::scan;
 use crate::blocks::storage::Storage;
 use crate::blocks::store::BlockStore;
 use crate::testing::cluster::key;
+use crate::testing::open_directories;
 use crate::testing::{
     Operation, UnreliableDisk, bytes, open_packing_store, reclaim_all, store_block, temp_dir,
 };

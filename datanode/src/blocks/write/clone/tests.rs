@@ -135,3 +135,11 @@ fn cloning_a_missing_mismatched_or_corrupt_replica_fails() {
     assert!(matches!(store.map.find(original()), Err(StoreError::Quarantined { .. })));
     assert!(matches!(store.map.find(copy()), Err(StoreError::NotFound { .. })));
 }
+
+crate::testing::encrypted::also_encrypted! {
+    a_clone_of_a_full_block_shares_its_file_and_survives_deletion_of_the_original,
+    corruption_of_a_shared_file_is_found_under_each_of_its_names,
+    truncating_and_appending_to_a_block_leaves_its_clone_unchanged,
+    partial_single_group_and_unsynced_blocks_are_copied_instead_of_linked,
+    cloning_a_missing_mismatched_or_corrupt_replica_fails,
+}

@@ -96,3 +96,10 @@ fn the_file_is_deleted_with_its_open_block() {
         assert_eq!(files_in_writing(&fixture), 0, "ending {index}");
     }
 }
+
+crate::testing::encrypted::also_encrypted! {
+    all_bytes_count_after_a_crash_even_if_they_are_zeros,
+    a_block_of_one_group_has_no_file_and_counts_only_until_a_restart,
+    the_writers_generation_outlasts_fencing_and_a_new_writer_replaces_it,
+    the_file_is_deleted_with_its_open_block,
+}

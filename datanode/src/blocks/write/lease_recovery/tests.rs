@@ -359,3 +359,23 @@ fn bytes_survive_a_crash_at_every_step_of_recovering_and_finishing() {
         });
     }
 }
+
+crate::testing::encrypted::also_encrypted! {
+    a_disk_at_its_reserve_finalizes_a_recovered_block,
+    a_replica_opened_for_append_is_recovered_and_finalized_unchanged,
+    recovery_reports_the_copy_that_has_the_visible_or_the_synced_bytes,
+    a_replica_damaged_by_a_power_failure_is_quarantined_during_recovery,
+    recovery_fails_instead_of_reporting_no_replica_while_a_volume_is_unresponsive,
+    recovery_fails_instead_of_reporting_no_replica_if_the_block_failed_to_load,
+    a_block_that_does_not_match_the_command_is_kept_and_not_finalized,
+    a_block_left_open_by_a_failed_sync_is_made_durable_after_a_restart,
+    durable_bytes_stay_durable_when_published_without_a_sync,
+    ; slow:
+    a_block_is_recovered_and_its_prefix_finalized_across_restarts,
+    synced_bytes_survive_a_crash_at_every_step_of_publishing,
+    bytes_survive_a_crash_at_every_step_of_a_sync_and_a_loss_of_power_once_it_is_done,
+    bytes_survive_a_crash_at_every_step_of_truncating_and_resuming_an_open_block,
+    bytes_survive_a_crash_at_every_step_of_an_append,
+    bytes_survive_a_crash_at_every_step_of_a_truncation,
+    bytes_survive_a_crash_at_every_step_of_recovering_and_finishing,
+}

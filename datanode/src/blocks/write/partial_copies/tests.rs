@@ -136,3 +136,12 @@ fn partial_copies_are_deleted_at_startup() {
     assert_eq!(here, BlockTree::new(0).groups());
     drop(copy);
 }
+
+crate::testing::encrypted::also_encrypted! {
+    an_interrupted_copy_resumes_after_its_full_groups,
+    a_fully_received_copy_resumes_before_its_last_group,
+    a_copy_is_discarded_if_it_is_corrupt_fails_to_publish_or_has_no_full_group,
+    a_copy_that_may_not_resume_restarts_and_discards_the_partial_file,
+    partial_copies_are_evicted_oldest_first_and_expire,
+    partial_copies_are_deleted_at_startup,
+}

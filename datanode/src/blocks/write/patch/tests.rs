@@ -192,3 +192,10 @@ fn a_crash_while_a_replica_is_flattened_loses_nothing() {
         |store, (), _| check(store, key(2), &edit.applied_to(&old)),
     );
 }
+
+crate::testing::encrypted::also_encrypted! {
+    ; slow:
+    all_versions_keep_their_bytes_through_random_changes_appends_and_restarts,
+    a_crash_leaves_the_old_block_and_all_of_the_new_one_or_none,
+    a_crash_while_a_replica_is_flattened_loses_nothing,
+}

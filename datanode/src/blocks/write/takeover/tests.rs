@@ -327,3 +327,52 @@ fn a_publication_that_fails_leaves_the_block_open() {
         assert!(read(&store, key(1), content.len()) == content);
     }
 }
+
+#[test]
+fn a_block_survives_more_appends_than_a_header_has_slots() {
+    let Fixture { store, dir: _dir, .. } = fixture();
+    let content = bytes(400);
+    store_block(&store, key(1), &content[..100], true);
+    for generation in 2..300 {
+        let length = 99 + generation as usize;
+        append(&store, key(generation), &content[..length], length - 1);
+        store.replicas.verify(key(generation), None).unwrap();
+        assert!(store.replicas.drop_replica(key(generation - 1)).unwrap());
+    }
+}
+
+#[test]
+#[should_panic(expected = "a keystream is used twice")]
+fn the_ledger_notices_a_takeover_that_keeps_its_nonce() {
+    doldam_runtime::planted::turn_off(Some(doldam_runtime::planted::Safeguard::FreshNonce));
+    crate::testing::encrypted::encrypted(a_block_is_cut_and_resumed);
+}
+
+#[test]
+fn a_block_is_cut_and_resumed() {
+    let Fixture { store, dir: _dir, .. } = fixture();
+    let content = bytes(2 * GROUP);
+    drop(writer(&store, key(1), &content));
+    append(&store, key(2), &content, GROUP + 7);
+    store.replicas.verify(key(2), None).unwrap();
+}
+
+crate::testing::encrypted::also_encrypted! {
+    an_unverified_write_or_an_aborted_repair_copy_leaves_no_open_block,
+    takeover_of_a_missing_short_or_mismatched_block_fails_and_keeps_the_block,
+    an_append_shares_the_file_of_the_replica_and_neither_changes_the_other,
+    an_unsynced_replica_is_synced_before_an_append_shares_its_file,
+    an_append_copies_the_file_if_a_hard_link_fails,
+    an_append_does_not_write_into_the_file_of_a_longer_replica,
+    truncation_copies_the_bytes_and_leaves_the_old_replica_intact,
+    a_corrupt_replica_is_neither_copied_to_a_new_generation_nor_appended_to,
+    a_replica_damaged_by_a_power_failure_is_not_resumed,
+    the_newer_of_two_concurrent_takeovers_wins,
+    an_open_block_is_deleted_only_by_a_command_for_its_generation,
+    an_older_open_block_stays_when_a_newer_generation_is_published,
+    a_block_cannot_be_synced_or_published_after_a_failed_sync,
+    a_publication_that_fails_leaves_the_block_open,
+    a_block_is_cut_and_resumed,
+    ; slow:
+    a_block_survives_more_appends_than_a_header_has_slots,
+}

@@ -109,6 +109,7 @@ impl<'a> Before<'a> {
             | Change::RevokeServer(_)
             | Change::ForgetGateway(_)
             | Change::Kerberos(_)
+            | Change::Disks(_)
             | Change::ReplaceSecrets(_) => None,
         };
         let user = user.map(|name| usable_keys(txn, name).map(|keys| (name, keys))).transpose()?;

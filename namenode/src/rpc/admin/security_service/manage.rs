@@ -17,6 +17,7 @@ use doldam_runtime::security::pin_of;
 use tokio::time::sleep;
 
 use super::Logins;
+use super::encryption::DiskAdmin;
 use super::kerberos::check_principals;
 use crate::config::NamenodeConfig;
 use crate::control::shared_state::ClusterState;
@@ -101,6 +102,7 @@ pub(in crate::rpc) struct SecurityAdmin {
     pub(super) seams: Seams,
     pub(super) role: Arc<Role>,
     pub(super) logins: Arc<Logins>,
+    pub(super) disks: DiskAdmin,
 }
 
 impl SecurityAdmin {
@@ -112,6 +114,7 @@ impl SecurityAdmin {
             seams: leader.seams.clone(),
             role: Arc::clone(&leader.role),
             logins: Arc::clone(&parts.logins),
+            disks: DiskAdmin::new(leader),
         }
     }
 
@@ -210,6 +213,8 @@ impl SecurityAdmin {
                 Command::ReplaceSecrets(Authority::allow_hadoop_tokens(&secrets, false))
             }
             Action::DenyKerberos => security_change(KerberosChange::Deny(true)),
+            Action::RotateDiskKey => self.disks.rotate().await?,
+            Action::RequireEncryption => self.disks.require().await?,
             Action::RotateCa => Command::ReplaceSecrets(authority.rotate_ca(&secrets)?),
             Action::RetireCa => {
                 if authority::roots(&secrets).len() < 2 {

@@ -34,6 +34,7 @@ impl SecurityAdmin {
         let record = self.role.security.record(&self.driver).await?;
         let mut servers = self.enrolled_servers().await?;
         let secrets = record.secrets.unwrap_or_default();
+        let disks = record.disks.unwrap_or_default();
         let wall_ms = self.seams.clock.wall_ms();
         servers
             .sort_by(|a, b| (a.role, a.node_id, &a.address).cmp(&(b.role, b.node_id, &b.address)));
@@ -77,6 +78,8 @@ impl SecurityAdmin {
             certificate_lifetime_ms: self.config.certificate_lifetime.0.as_millis() as u64,
             allows_hadoop_tokens: secrets.allows_hadoop_tokens,
             exposed_keys: self.exposed_keys(wall_ms).await?,
+            encryption: self.disks.actual(disks.stage()).into(),
+            unrotated: self.disks.unrotated(disks.rotation),
             https_expiries: self.role.security.expiries.https(),
         })
     }

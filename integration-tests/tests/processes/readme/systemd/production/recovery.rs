@@ -58,6 +58,8 @@ impl Site {
         }
         let report = self.shells.run(FIRST, &format!("{AS_ADMIN} admin report"));
         assert_eq!(report.matches(":8030").count(), 3, "{report}");
+        let status = self.shells.run(FIRST, &format!("{AS_ADMIN} admin security status"));
+        assert!(status.contains("all data directories are encrypted"), "{status}");
     }
 
     /// A clean stop backs up the latest changes.
@@ -67,8 +69,10 @@ impl Site {
         }
     }
 
-    fn newest_backup(&mut self, host: &str) -> String {
-        let listed = self.shells.run(host, "doldam admin restore --from /disk1,/disk2 --list");
+    fn newest_backup(&mut self, host: &str, key: &str) -> String {
+        let listed = self
+            .shells
+            .run(host, &format!("doldam admin restore --from /disk1,/disk2 --list {key}"));
         listed.split_whitespace().next().unwrap().to_owned()
     }
 
@@ -82,6 +86,7 @@ impl Site {
                  dpkg --purge doldam\n\
                  find {NAMENODE_DIR} -mindepth 1 -delete\n\
                  rm -rf /root/* /etc/doldam /var/lib/doldam-s3 {NAMENODE_DIR}.* /var/backups/doldam\n\
+                 rm -rf /var/lib/doldam-datanode\n\
                  userdel doldam\n\
                  useradd --system --user-group --uid {uid} doldam\n\
                  dpkg --install /mnt/vault/*.deb"
@@ -193,7 +198,7 @@ fn all_namenodes_are_restored_and_an_interrupted_restore_loses_nothing() {
         site.shells.assert_refused(THIRD, &restore, "is intact");
         let in_use = format!("flock {NAMENODE_DIR}/LOCK {restore}");
         site.shells.assert_refused(THIRD, &in_use, "is in use");
-        let newest = site.newest_backup(THIRD);
+        let newest = site.newest_backup(THIRD, "");
         site.shells.run(THIRD, &format!("{restore} --number {newest}"));
         for host in [FIRST, SECOND] {
             site.shells.run(THIRD, &format!("ssh {host} doldam setup join - < {host}.join"));
@@ -239,9 +244,13 @@ fn all_system_disks_are_restored_from_the_newest_backup_of_any_machine() {
         site.shells.run(FIRST, &format!("{AS_ADMIN} setup invite {SECOND}"));
         let refused = site.shells.run(FIRST, &format!("! {} 2>&1", commands[2]));
         let newest = refused.split_whitespace().find(|word| word.ends_with(".backup")).unwrap();
-        site.shells.run(SECOND, &format!("scp {newest} {FIRST}:"));
+        let (directory, name) = newest.split_once("/backups/").unwrap();
+        site.shells.run(SECOND, &format!("cp -r {directory}/KEY {directory}/backups /mnt/vault"));
         site.shells.run(FIRST, "cp /var/log/doldam-s3.pid former-gateway.pid");
-        site.shells.run(FIRST, &format!("{STOP_NAMENODE}\n{} --backup *.backup", commands[1]));
+        site.shells.run(
+            FIRST,
+            &format!("{STOP_NAMENODE}\n{} --backup /mnt/vault/backups/{name}", commands[1]),
+        );
         // That backup does not know the gateway's key, so it must have enrolled again.
         site.shells.run(FIRST, "! cmp -s /var/log/doldam-s3.pid former-gateway.pid");
         site.follow(&commands[2..]);
@@ -251,9 +260,11 @@ fn all_system_disks_are_restored_from_the_newest_backup_of_any_machine() {
 
 #[test]
 #[ignore = "slow; `.ci/full long` runs it"]
-fn the_files_survive_the_loss_of_all_system_disks_and_the_cluster_key() {
+fn the_files_survive_the_loss_of_all_system_disks_and_the_cluster_key_with_an_old_backup() {
     sandbox::run(sandbox::NETWORK, || async {
         let mut site = Site::start();
+        site.shells.run(FIRST, &format!("{AS_ADMIN} admin backup /mnt/vault/old.backup"));
+        site.write("/second");
         site.stop_namenodes();
         for host in ALL {
             site.reinstall(host, 777);
@@ -261,8 +272,11 @@ fn the_files_survive_the_loss_of_all_system_disks_and_the_cluster_key() {
         let blocks = code(&document("docs/backup.md"), "sh");
         let block = blocks.iter().find(|block| block.contains("--reset-security")).unwrap();
         let (restore, reset) = block.trim().split_once('\n').unwrap();
-        let number = site.newest_backup(FIRST);
-        site.shells.run(FIRST, &restore.replace(" N", &format!(" {number}")));
+        let key = "--recovery-key /mnt/vault/old.backup";
+        let restore = restore.replace(" N", &format!(" {}", site.newest_backup(FIRST, key)));
+        site.shells.assert_refused(FIRST, &restore, "/var/lib/doldam-datanode/disk.key is missing");
+        site.shells
+            .run(FIRST, &restore.replace("--disk-key-file /var/lib/doldam-datanode/disk.key", key));
         site.shells.run(FIRST, &format!("{reset} > out 2> log &\necho $! > pid"));
         site.shells.wait_until(FIRST, "test -s out");
         site.shells.run(FIRST, "kill $(cat pid)");
