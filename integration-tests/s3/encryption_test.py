@@ -50,6 +50,7 @@ def attempt(is_encrypted, gateway, ann, tmp_path):
     proxy = f"http://{gateway.cluster.reserve_address()}"
     proxies = {"HTTP_PROXY": proxy, "HTTPS_PROXY": proxy, "NO_PROXY": "127.0.0.1", "no_proxy": "127.0.0.1"}
     environment = gateway.environment(ann, tmp_path) | proxies | {"CHECKPOINT_DISABLE": "1"}
+    environment = {name: it for name, it in environment.items() if not name.startswith("TF_")}
     (tmp_path / "large").write_bytes(LARGE)
 
     def attempt(*command):
@@ -75,7 +76,8 @@ def test_s3a(attempt, is_encrypted, gateway, ann, s3, bucket, tmp_path):
     trust = ["-Djavax.net.ssl.trustStore=trust", "-Djavax.net.ssl.trustStorePassword=public"]
     settings = [f"-Dfs.s3a.endpoint={gateway.url}", "-Dfs.s3a.encryption.algorithm=AES256", "-Dfs.s3a.retry.limit=0"]
     shell = ["org.apache.hadoop.fs.FsShell", *settings, "-put", "large", f"s3a://{bucket}/large"]
-    attempt(*HADOOP_35.java(*trust, *shell, before=[CACHE / "s3a/jars/*"]))
+    commons = (CACHE / HADOOP_35.spark).glob("lib/python3*/site-packages/pyspark/jars/commons-*.jar")
+    attempt(*HADOOP_35.java(*trust, *shell, before=[CACHE / "s3a/jars/*", *commons]))
     assert keys_of(s3, bucket) == (["large"] if is_encrypted else [])
 
 
