@@ -1,7 +1,7 @@
 //! Unlocks the encrypted data directories at start-up, and waits if no key does.
 //!
 //! If the machine key is lost or another one, the datanode asks the leader for its recovery keys. Its own private key
-//! is locked too, so it enrolls anew with a join token. No file changes until the directories are unlocked.
+//! is locked too, so it enrolls again with a join token. No file changes until the directories are unlocked.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -179,7 +179,7 @@ async fn encrypted_clusters_of_all_releases_open() {
         let cluster = Cluster::start_as(layout).await;
         assert_intact(&cluster).await;
         let key = fixture.expectations.with_extension("key");
-        // The datanode has wrapped the directory's key anew, so this takes the fixture's own copy.
+        // The datanode has wrapped the directory's key again, so this takes the fixture's own copy.
         let original = tempfile::tempdir().unwrap();
         drop(fixture.unpack(original.path()));
         let from = original.path().to_str().unwrap();

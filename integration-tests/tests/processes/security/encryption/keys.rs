@@ -40,7 +40,7 @@ fn lose_machine_keys(cluster: &mut Cluster) {
 }
 
 /// Starts the stopped datanodes with new join tokens, and then again without any.
-async fn enroll_anew(cluster: &mut Cluster) {
+async fn enroll_again(cluster: &mut Cluster) {
     for index in 0..cluster.datanodes.len() {
         let token = cluster.join_token("datanode");
         let server = &mut cluster.datanodes[index].server;
@@ -99,7 +99,7 @@ async fn the_namenode_unlocks_datanodes_that_have_lost_their_machine_keys() {
     let mut cluster = filled(2).await;
     cluster.doldam_ok(&["admin", "security", "rotate", "cluster-key"]);
     lose_machine_keys(&mut cluster);
-    enroll_anew(&mut cluster).await;
+    enroll_again(&mut cluster).await;
     let servers = cluster.client().await.security_status().await.unwrap().servers;
     let datanodes = servers.iter().filter(|server| server.node_id.is_some());
     assert_eq!(datanodes.filter(|server| !server.revoked).count(), 2);
@@ -135,7 +135,7 @@ async fn an_old_backup_makes_up_for_all_machine_keys_and_the_cluster_key() {
     cluster.namenode.command().arg("--reset-security");
     cluster.namenode.restart();
     cluster.log_in_as_admin().await;
-    enroll_anew(&mut cluster).await;
+    enroll_again(&mut cluster).await;
     cluster.doldam_ok(&["stat", "/later"]);
 }
 
@@ -145,7 +145,7 @@ async fn a_datanode_returns_to_metadata_from_before_it_lost_its_machine_key() {
     let old = cluster.folder().join("old.backup");
     cluster.doldam_ok(&["admin", "backup", text(&old)]);
     lose_machine_keys(&mut cluster);
-    enroll_anew(&mut cluster).await;
+    enroll_again(&mut cluster).await;
     let (dir, key) = lose_metadata(&mut cluster);
     cluster.datanodes[0].server.kill();
     cluster.doldam_ok(&[
@@ -159,7 +159,7 @@ async fn a_datanode_returns_to_metadata_from_before_it_lost_its_machine_key() {
     ]);
     cluster.namenode.restart();
     cluster.client().await;
-    enroll_anew(&mut cluster).await;
+    enroll_again(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -207,7 +207,7 @@ async fn the_cluster_key_makes_up_for_all_system_disks() {
     ]);
     cluster.namenode.restart();
     cluster.client().await;
-    enroll_anew(&mut cluster).await;
+    enroll_again(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

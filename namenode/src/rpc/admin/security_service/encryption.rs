@@ -178,7 +178,7 @@ impl DiskAdmin {
         for server in former {
             this.commit(&self.driver, None, Change::RevokeServer(server.key_id)).await?;
         }
-        warn!(%node, address = request.address, "a datanode without its machine key enrolls anew");
+        warn!(%node, address = request.address, "a datanode without its machine key enrolls again");
         Ok(())
     }
 }
