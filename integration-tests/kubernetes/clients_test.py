@@ -14,8 +14,8 @@ def test_a_client_without_credentials_is_refused(release: Release) -> None:
 
 
 def test_the_manuals_user_reaches_s3_under_every_name_of_the_service(release: Release) -> None:
-    release.sh("cat >ann.keys", release.ann)
-    release.sh("cat >ann.credentials", (release.directory / "ann.credentials").read_text())
+    release.append("ann.keys", release.ann)
+    release.append("ann.credentials", (release.directory / "ann.credentials").read_text())
     labels = ["doldam-s3", release.namespace.name, "svc", "cluster.local"]
     for count in range(1, 5):
         options = f"--endpoint-url https://{'.'.join(labels[:count])}:8022 --ca-bundle ann.credentials"
@@ -71,7 +71,7 @@ def upload_64_files(release: Release, command: str) -> None:
 @pytest.mark.modes("secured", "open")
 def test_64_concurrent_s3_uploads_fit_the_memory_limits(release: Release) -> None:
     settings = "max_concurrent_requests = 64\n multipart_threshold = 1GB\n preferred_transfer_client = classic"
-    release.sh("cat >load.conf", f"[default]\ns3 =\n {settings}\n")
+    release.append("load.conf", f"[default]\ns3 =\n {settings}\n")
     # One gateway gets all uploads, unless its certificate requires the Service's name.
     address = next(iter(release.pods("s3").values()))["status"]["podIP"]
     endpoint = "" if release.secure else f"--endpoint-url http://{address}:8022"

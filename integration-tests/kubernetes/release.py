@@ -65,13 +65,16 @@ class Release:
         """Runs shell commands on this machine."""
         return manual.run(self.namespace, self.directory, *lines, timeout=timeout)
 
-    def sh(self, script: str, stdin: str = "", pod: str = "clients", timeout: float = TIMEOUT) -> str:
+    def sh(self, script: str, pod: str = "clients", timeout: float = TIMEOUT) -> str:
         """Runs a script in a pod with the clients, as a superuser of the cluster."""
         shell = ["sh", "-ec", f"set -o pipefail; [ ! -f profile ] || . ./profile\n{script}"]
         # A crash must fail the test's own thread.
         watch = threading.current_thread() is threading.main_thread()
-        options = ["--stdin"] if stdin else []
-        return self.namespace.kubectl("exec", *options, pod, "--", *shell, stdin=stdin, timeout=timeout, watch=watch)
+        return self.namespace.kubectl("exec", pod, "--", *shell, timeout=timeout, watch=watch)
+
+    def append(self, name: str, text: str) -> None:
+        """Appends to a private file in the clients' pod. On a busy node, `kubectl exec` can lose its input."""
+        self.sh(f"umask 077; printf %s {shlex.quote(text)} >>{name}")
 
     def report(self) -> Any:
         """Returns the output of `doldam admin report`."""
@@ -189,7 +192,7 @@ class Release:
             self.sh("doldam admin hadoop-conf --output conf")
             return
         for name in ("admin.credentials", "ca.crt"):
-            self.sh(f"umask 077; cat >{name}", base64.b64decode(self.admin_secret()[name]).decode())
+            self.append(name, base64.b64decode(self.admin_secret()[name]).decode())
         self._export(
             DOLDAM_CREDENTIALS="/work/admin.credentials",
             AWS_CA_BUNDLE="/work/ca.crt",
@@ -199,7 +202,7 @@ class Release:
         self.sh("doldam admin hadoop-conf --with-token --output conf")
 
     def _export(self, **variables: str) -> None:
-        self.sh("cat >>profile", "".join(f"export {name}={shlex.quote(it)}\n" for name, it in variables.items()))
+        self.append("profile", "".join(f"export {name}={shlex.quote(it)}\n" for name, it in variables.items()))
 
 
 @contextmanager

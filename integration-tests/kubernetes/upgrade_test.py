@@ -32,7 +32,8 @@ def clients_running(release: Release) -> Iterator[None]:
         assert len(ready) >= 2
 
     settings = "[default]\ns3 =\n max_bandwidth = 1MB/s\n preferred_transfer_client = classic\n"
-    release.sh("cat >slow.conf; mkdir loops; doldam mkdir /loops", settings)
+    release.append("slow.conf", settings)
+    release.sh("mkdir loops; doldam mkdir /loops")
     with repeating(
         doldam=client("doldam", 600_000, DOLDAM),
         hadoop=client("hadoop", 600_000, HADOOP),

@@ -17,6 +17,7 @@ const ADDED: &[(&str, u32, &str)] = &[
     ("IdentityRecord", 7, "each grant sets it again"),
     ("SecurityRecord", 7, "format 5"),
     ("SecurityCommand", 18, "format 5"),
+    ("EnrollServer", 4, "format 5"),
     ("ClockHistory", 1, "format 5"),
     ("ClockSpan", 1, "format 5"),
     ("ClockSpan", 2, "format 5"),

@@ -83,7 +83,7 @@ pub(crate) struct DatanodeArgs {
     disk_key_file: Option<PathBuf>,
 
     /// If the machine key is lost, unlock the data directories with this saved `cluster.key` or metadata backup.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, env = "DOLDAM_RECOVERY_KEY", value_name = "FILE", hide_env_values = true)]
     recovery_key: Option<PathBuf>,
 
     #[command(flatten)]

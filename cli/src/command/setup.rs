@@ -184,9 +184,10 @@ async fn init(
     admin::save(session, &credentials)?;
     start_other_servers(session, account).await?;
     Box::pin(encryption::require_in_new_cluster(session)).await?;
-    session.messages.note(&format!(
-        "copy that file and {NAMENODE_DIR}/security/cluster.key to a safe place; encrypted disks need that key if \
-         all system disks are lost"
+    // Scripts must see it too.
+    session.messages.warn(&format!(
+        "copy {CREDENTIALS} and {NAMENODE_DIR}/security/cluster.key to a safe place now; without that key, the data \
+         on encrypted disks is lost together with the system disks"
     ));
     report(session, &plan.host, plan.servers(), None)
 }

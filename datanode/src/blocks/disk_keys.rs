@@ -12,6 +12,7 @@ use doldam_runtime::encryption::{
 use doldam_runtime::random::Random;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tracing::warn;
 
 use super::volume::Volume;
 use crate::config::DatanodeConfig;
@@ -128,6 +129,11 @@ impl DiskKeys {
         key: &DirectoryKey,
     ) -> Result<(), MachineKeyError> {
         let Some(machine) = &self.machine else { return Ok(()) };
+        // The next start would otherwise find the directory locked.
+        if matches!(file.is_wrapped_by(machine), Err(MachineKeyError::Missing(_))) {
+            machine.prepare()?;
+            warn!(?machine, "the machine key was missing, so a new one replaces it");
+        }
         let due = self.granted().map(|it| it.rotation).filter(|it| *it > file.message().rotation);
         if let Some(rotation) = due {
             let mut rotated = self.rotated.lock();

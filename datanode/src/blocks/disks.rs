@@ -218,12 +218,9 @@ impl Disks {
                     .to_owned(),
             );
         }
-        let content = scan(&storage).map_err(|cause| format!("cannot list it: {cause}"))?;
-        if !content.replicas.is_empty() || !content.open.is_empty() {
-            return Err(
-                "it has replicas; add it to the datanode's settings, and restart the datanode"
-                    .to_owned(),
-            );
+        check_fresh(&storage, keys)?;
+        if self.all().any(|other| other.encryption.is_excluded()) {
+            volume.encryption.require();
         }
         self.introduce(&volume, is_unlisted).map_err(failed)?;
         let added = slot.get_or_init(|| storage);
@@ -256,6 +253,23 @@ impl Disks {
             .chain(working)
             .try_for_each(|volume| update(volume.disk(), volume.layout(), &paths))
     }
+}
+
+/// Checks that a directory to be added has no replicas, and is encrypted if this datanode encrypts.
+fn check_fresh(storage: &Storage, keys: &DiskKeys) -> Result<(), String> {
+    let content = scan(storage).map_err(|cause| format!("cannot list it: {cause}"))?;
+    if !content.replicas.is_empty() || !content.open.is_empty() {
+        return Err("it has replicas; add it to the datanode's settings, and restart the datanode"
+            .to_owned());
+    }
+    if keys.machine().is_some() && !storage.volume.encryption.is_encrypted() {
+        let dir = storage.volume.layout().root().display();
+        return Err(format!(
+            "it has no replicas, but former files would keep it plain; empty it, and run `doldam datanode \
+             --prepare-dir {dir}`"
+        ));
+    }
+    Ok(())
 }
 
 fn check_works(volume: &Volume) -> Result<(), String> {

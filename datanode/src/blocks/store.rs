@@ -51,6 +51,7 @@ impl BlockStore {
     pub(crate) fn release(&self, volume: &Volume) -> bool {
         let storage = self.disks.storage(volume.index());
         self.partial_copies.delete_all(volume.index());
+        storage.packs.seal_if_unused();
         self.replicas.reclaim_all(storage);
         storage.packs.release_spare();
         let state = self.map.lock();

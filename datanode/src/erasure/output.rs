@@ -47,9 +47,9 @@ impl Frame {
     }
 }
 
-impl AsRef<[u8]> for Frame {
-    fn as_ref(&self) -> &[u8] {
-        &self.0[self.1.clone()]
+impl AsMut<[u8]> for Frame {
+    fn as_mut(&mut self) -> &mut [u8] {
+        self.bytes()
     }
 }
 
@@ -83,8 +83,9 @@ impl Output {
                 let repair_rate = node.config.repair_bytes_per_sec_min;
                 partial.write_paced(offset, frame, direct, repair_rate).await?.0
             } else {
-                let write =
-                    move || partial.write_bulk(offset, &[frame.bytes()], direct).map(|()| partial);
+                let write = move || {
+                    partial.write_bulk(offset, &mut [frame.bytes()], direct).map(|()| partial)
+                };
                 run_blocking(write).await.map_err(|_panicked| write_failed())??
             });
         self.length += count;

@@ -23,7 +23,7 @@ use doldam_runtime::limit::Limit;
 use doldam_runtime::net::Net;
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription, TokenSource};
-use doldam_runtime::tasks::with_causes;
+use doldam_runtime::tasks::{run_blocking, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -187,17 +187,21 @@ impl Node {
 /// encrypted directory then proves that it may replace that.
 async fn refresh(node: &Node, enrollment: &mut Enrollment) -> Result<wire::Grant, EnrollError> {
     let (tokens, cluster) = (&node.security.tokens, node.membership.cluster());
+    // Without a certificate, the operator has deleted its key in order to replace that.
+    enrollment.readmission.unless_revoked =
+        tokens.is_watched() && node.security.identity.certificate().is_some();
     let refreshed = enrollment.refresh_from(tokens, cluster).await;
     if !matches!(refreshed, Err(EnrollError::Refused(_))) {
         return refreshed;
     }
-    let file_of =
-        |volume: &Arc<Volume>| volume.encryption.key_file().filter(KeyFile::is_recoverable);
-    let Some(file) = node.store.disks.all().find_map(file_of) else { return refreshed };
-    let keys = Some(file.message().clone());
-    enrollment.locked = Some(wire::LockedDirectory { keys, unless_revoked: tokens.is_watched() });
+    let volumes: Vec<_> = node.store.disks.all().cloned().collect();
+    let find = move || {
+        volumes.iter().filter_map(|it| it.encryption.key_file()).find(KeyFile::is_recoverable)
+    };
+    let Ok(Some(file)) = run_blocking(find).await else { return refreshed };
+    enrollment.readmission.locked = Some(file.message().clone());
     let again = enrollment.refresh_from(tokens, cluster).await;
-    enrollment.locked = None;
+    enrollment.readmission.locked = None;
     again.or(refreshed)
 }
 

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_proto::wire::LockedDirectory;
 use doldam_runtime::Seams;
 use doldam_runtime::access::Mode;
 use doldam_runtime::encryption::{KeyFile, MachineKey};
@@ -144,9 +143,8 @@ impl Unlocker<'_> {
             let token = security.tokens.current().await.ok_or("the datanode has no join token")?;
             let mut files = locked.iter().filter_map(|(volume, _)| volume.encryption.key_file());
             let file = files.find(KeyFile::is_recoverable).ok_or("it has no recovery key")?;
-            let keys = Some(file.message().clone());
-            enrollment.locked =
-                Some(LockedDirectory { keys, unless_revoked: security.tokens.is_watched() });
+            enrollment.readmission.locked = Some(file.message().clone());
+            enrollment.readmission.unless_revoked = security.tokens.is_watched();
             enrollment.refresh(Some(&token)).await.map_err(|it| with_causes(&it))?;
         }
         let grant = enrollment.refresh_from(&security.tokens, self.opened.identity.cluster).await;

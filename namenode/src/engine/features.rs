@@ -63,6 +63,11 @@ pub(crate) fn required_level(change: &Change) -> (Level, &'static str) {
         Change::Security(SecurityCommand { change: Some(SecurityChange::Disks(_)) }) => {
             (Level::SafeDefaults, "encryption at rest")
         }
+        Change::Security(SecurityCommand { change: Some(SecurityChange::Enroll(command)) })
+            if command.replaces =>
+        {
+            (Level::SafeDefaults, "replacing the key of a locked datanode")
+        }
         Change::NoteClock(_) => (Level::SafeDefaults, "the history of the wall clock"),
         Change::AgeHistory(_)
         | Change::History(_)

@@ -68,7 +68,7 @@ impl Security {
         join_token_hash: Bytes,
         request: EnrollRequest,
     ) -> Result<Grant, SecurityError> {
-        let EnrollRequest { public_key, address, node_uuid, host_names, locked: _ } = request;
+        let EnrollRequest { public_key, address, node_uuid, host_names, locked, .. } = request;
         check_description(&address, &host_names)?;
         if public_key.len() != 65 || public_key[0] != 4 {
             return Err(invalid("public_key", "expected an uncompressed P-256 point"));
@@ -81,7 +81,12 @@ impl Security {
             address,
             ..ServerRecord::default()
         };
-        let command = EnrollServer { server: Some(server), join_token_hash, node_uuid };
+        let command = EnrollServer {
+            server: Some(server),
+            join_token_hash,
+            node_uuid,
+            replaces: locked.is_some(),
+        };
         let record = self.commit(driver, None, SecurityChange::Enroll(command)).await?;
         let server = self.server(driver, &key_id).await?;
         let request = SyncRequest { host_names, renew: true, ..SyncRequest::default() };

@@ -219,11 +219,12 @@ pub trait DiskFile: Send + Sync {
         self.read_exact_at(&mut buffer[..count], offset)
     }
 
-    /// Writes [aligned](direct) `parts` one after another, bypassing the page cache where possible.
+    /// Writes [aligned](direct) `parts` one after another, bypassing the page cache where possible. Their contents
+    /// are arbitrary afterwards, because an encrypted file encrypts them in place.
     ///
     /// The bytes are not durable before a sync. But they and the file's new length may survive a power failure that
     /// loses earlier cached writes, which then read as zeros.
-    fn write_direct_at(&self, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+    fn write_direct_at(&self, parts: &mut [&mut [u8]], mut offset: u64) -> io::Result<()> {
         for part in parts {
             self.write_all_at(part, offset)?;
             offset += part.len() as u64;

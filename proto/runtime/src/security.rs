@@ -28,7 +28,7 @@ use std::time::Duration;
 
 pub use self::credentials::{Credentials, CredentialsError};
 #[cfg(feature = "server")]
-pub use self::enrollment::{EnrollError, Enrollment, ServerDescription};
+pub use self::enrollment::{EnrollError, Enrollment, Readmission, ServerDescription};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use self::https_client::https_request;

@@ -107,7 +107,7 @@ impl DiskFile for SimFile {
         self.read_exact_at(buffer, offset).map(|()| true)
     }
 
-    fn write_direct_at(&self, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+    fn write_direct_at(&self, parts: &mut [&mut [u8]], mut offset: u64) -> io::Result<()> {
         self.disk.machine.observer.delay(DIRECT_WRITE_TIME + self.disk.read()?.faults.slow);
         for part in parts {
             assert!(is_aligned(part, offset), "an unaligned direct write");

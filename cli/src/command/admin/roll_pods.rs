@@ -22,7 +22,8 @@ const UNREADY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replace outdated Kubernetes pods one at a time, and wait until all are ready.
 ///
 /// The Helm chart runs this as a hook. A ready pod is evicted only after all pods have been ready for their
-/// `minReadySeconds`. An outdated pod that stays unready for 30 seconds is evicted first.
+/// `minReadySeconds`. An outdated pod that stays unready for 30 seconds is evicted first. A set does not wait for later
+/// sets with another label `app.kubernetes.io/component`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -65,6 +66,8 @@ struct Pod {
 #[derive(Debug)]
 struct StatefulSet {
     name: String,
+    /// The kind of server, from a label.
+    component: Value,
     /// Whether the controller has seen the latest template. Until then, outdated pods look updated.
     is_observed: bool,
     /// Whether all pods have been ready for `minReadySeconds`.
@@ -95,6 +98,7 @@ impl StatefulSet {
         let updated = parsed.iter().filter(|pod| pod.is_updated).count();
         Self {
             name: name.to_owned(),
+            component: set["metadata"]["labels"]["app.kubernetes.io/component"].clone(),
             is_observed: status["observedGeneration"] == set["metadata"]["generation"],
             is_available: count("updatedReplicas") == updated
                 && count("replicas") == pods.len()
@@ -121,6 +125,11 @@ fn next_step(sets: &[StatefulSet]) -> RollStep {
     if let Some(pod) = pods().find(|pod| pod.uid.is_some() && !pod.is_ready && !pod.is_updated) {
         return RollStep::Evict(pod.clone());
     }
+    // New datanodes may need updated namenodes to start, so those must not wait for them.
+    let next = sets.iter().find(|set| set.pods.iter().any(|pod| !pod.is_updated));
+    let last = next.and_then(|next| sets.iter().rposition(|set| set.component == next.component));
+    let sets = last.map_or(sets, |last| &sets[..=last]);
+    let pods = || sets.iter().flat_map(|set| set.pods.iter().rev());
     if let Some(pod) = pods().find(|pod| !pod.is_ready) {
         return RollStep::Wait(format!("{} is not ready", pod.name));
     }
@@ -290,6 +299,17 @@ mod tests {
             assert_eq!(step("NN", &[], unavailable), "wait");
         }
         assert_eq!(step("NN", &[("availableReplicas", 1)], "O"), "wait");
+    }
+
+    #[test]
+    fn a_set_waits_for_earlier_components_but_not_for_later_ones() {
+        let step = |first, second| {
+            let first = StatefulSet { component: json!("namenode"), ..set("a", first, &[]) };
+            next_step(&[first, set("b", second, &[])])
+        };
+        assert!(matches!(step("ON", "On"), RollStep::Evict(pod) if pod.name == "a-0"));
+        assert_eq!(step("NN", "On"), RollStep::Wait("b-1 is not ready".to_owned()));
+        assert_eq!(step("Nn", "OO"), RollStep::Wait("a-1 is not ready".to_owned()));
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use doldam_client::{
-    ClusterReport, ClusterStatus, DatanodeReport, Group, NodeMode, NodeState, Probe, ProbeFailure,
-    ProbeStep, RepairReport,
+    ClusterReport, ClusterStatus, DatanodeReport, DiskEncryption, Group, NodeMode, NodeState,
+    Probe, ProbeFailure, ProbeStep, RepairReport,
 };
 use doldam_web::{Alarm, Severity};
 
@@ -103,7 +103,11 @@ pub(super) fn of_cluster(
     ways(&nodes, &mut found);
     shared_addresses(&nodes, &mut found);
     speed(&nodes, &mut found);
-    room(&status.report_without_history(), &mut found);
+    let mut usable = status.report_without_history();
+    // A plain directory that takes no new replicas reports no free space.
+    let excluded = status.disks.iter().filter(|disk| disk.encryption == DiskEncryption::Excluded);
+    usable.datanodes.retain(|it| excluded.clone().all(|disk| disk.node != it.node.id));
+    room(&usable, &mut found);
     let serving = nodes.iter().filter(|(node, _)| node.mode == NodeMode::InService);
     found.extend(super::racks::check(
         serving.map(|(node, _)| (node.node.rack.as_str(), address(node))),

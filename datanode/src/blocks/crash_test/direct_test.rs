@@ -27,8 +27,8 @@ fn write_direct(
     let start = padding(&memory, 0);
     let aligned = &mut memory[start..start + bytes.len()];
     aligned.copy_from_slice(bytes);
-    let (one, two) = aligned.split_at(ALIGNMENT);
-    partial.write_bulk(offset as u64, &[one, two], true)
+    let (one, two) = aligned.split_at_mut(ALIGNMENT);
+    partial.write_bulk(offset as u64, &mut [one, two], true)
 }
 
 /// Writes block [`FULL`] without finalizing it: the first 64 KiB through the page cache, and the second with direct

@@ -245,6 +245,17 @@ impl Packs {
         }
     }
 
+    /// Seals the open pack if it has no replicas, so that reclaiming deletes it however small it is.
+    pub(in crate::blocks) fn seal_if_unused(&self) {
+        let mut open = self.appender.open.lock();
+        let is_unused = |pack: &mut OpenPack| {
+            self.table.lock().packs.get(&pack.name.number).is_some_and(|it| it.usage.live == 0)
+        };
+        if let Some(pack) = open.take_if(is_unused) {
+            self.seal(&pack);
+        }
+    }
+
     fn seal(&self, pack: &OpenPack) {
         // This frees the zeros, and the records of a failed batch.
         if let Err(cause) = pack.file.set_len(pack.end().into()) {

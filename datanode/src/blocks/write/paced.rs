@@ -32,13 +32,13 @@ impl PartialReplica {
     pub(crate) async fn write_paced(
         mut self,
         offset: u64,
-        mut frame: impl AsRef<[u8]> + Send + 'static,
+        mut frame: impl AsMut<[u8]> + Send + 'static,
         direct: bool,
         repair_rate: ByteSize,
     ) -> Result<(Self, Duration), StoreError> {
         let volume = Arc::clone(&self.volume);
         let pacer = &volume.pacer;
-        let length = frame.as_ref().len();
+        let length = frame.as_mut().len();
         let rate_min = (self.purpose != Purpose::Write).then_some(repair_rate);
         let called = Instant::now();
         let deadline = called + delay_max(length, rate_min);
@@ -54,7 +54,8 @@ impl PartialReplica {
             let end = step.map_or(length, |bytes| length.min(start + bytes as usize));
             let began = Instant::now();
             let writing = run_blocking(move || {
-                self.write_bulk(offset + start as u64, &[&frame.as_ref()[start..end]], direct)?;
+                let part = &mut frame.as_mut()[start..end];
+                self.write_bulk(offset + start as u64, &mut [part], direct)?;
                 let in_writes = in_writes + began.elapsed();
                 if step.is_some() {
                     self.file.sync_data()?;

@@ -324,7 +324,7 @@ impl PartialReplica {
 
     /// Writes the aligned `parts` consecutively, starting at `offset`. With `direct`, the writes bypass the page cache.
     ///
-    /// Performs blocking I/O.
+    /// Performs blocking I/O, and may change the contents of `parts`.
     ///
     /// # Errors
     ///
@@ -332,7 +332,7 @@ impl PartialReplica {
     pub(crate) fn write_bulk(
         &mut self,
         mut offset: u64,
-        parts: &[&[u8]],
+        parts: &mut [&mut [u8]],
         direct: bool,
     ) -> Result<(), StoreError> {
         if !direct {

@@ -61,9 +61,9 @@ impl Payload {
     }
 }
 
-impl AsRef<[u8]> for Payload {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes()
+impl AsMut<[u8]> for Payload {
+    fn as_mut(&mut self) -> &mut [u8] {
+        &mut self.buffer[self.range.clone()]
     }
 }
 
@@ -87,11 +87,11 @@ impl Batch {
     }
 
     /// Performs blocking I/O.
-    fn write(self, mut partial: PartialReplica, node: &Node) -> Result<Written, StoreError> {
+    fn write(mut self, mut partial: PartialReplica, node: &Node) -> Result<Written, StoreError> {
         let begun = node.seams.clock.now();
         let range = self.range(&partial);
-        let parts: Vec<&[u8]> = self.payloads.iter().map(Payload::bytes).collect();
-        partial.write_bulk(range.start, &parts, node.config.direct_io)?;
+        let mut parts: Vec<_> = self.payloads.iter_mut().map(Payload::as_mut).collect();
+        partial.write_bulk(range.start, &mut parts, node.config.direct_io)?;
         partial.extend(range.clone(), &self.groups)?;
         let worked = node.seams.clock.now().saturating_sub(begun);
         Ok(Written { partial, range, worked, waited: Duration::ZERO })

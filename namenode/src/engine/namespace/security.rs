@@ -11,6 +11,7 @@ mod tests;
 mod users;
 
 use doldam_proto::FsError;
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::security_command::Change;
 use doldam_proto::wire::{DiskEncryption, Done, EnableSecurity, SecurityCommand, SecurityRecord};
@@ -99,7 +100,9 @@ fn add_disk_encryption(
         }
     }
     disks.rotation = disks.rotation.max(added.rotation);
-    disks.stage = disks.stage.max(added.stage);
+    if added.stage() != Stage::Optional {
+        disks.stage = added.stage;
+    }
     Ok(format::raise(&mut txn.set, format::SAFE_DEFAULTS)?)
 }
 

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::security::{SESSION_LIFETIME, ServerRole, short_id};
-use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::security_service_server::SecurityService;
 use doldam_proto::wire::{self, Grant};
 use tonic::{Request, Response, Status};
@@ -95,8 +94,10 @@ service!(
             });
             let answer = async {
                 let (Invitation(role, hash), mut request) = (checked(&request)?, request.into_inner());
-                if let Some(locked) = request.locked.take().filter(|_| role == ServerRole::Datanode) {
-                    self.security_admin.disks.readmit(&request, locked, &hash).await?;
+                if role == ServerRole::Datanode {
+                    self.security_admin.disks.check_enrollment(&request).await?;
+                } else {
+                    request.locked = None;
                 }
                 let address = request.address.clone();
                 let grant = self.role.security.enroll(&self.driver, role, hash, request).await?;
@@ -110,15 +111,9 @@ service!(
 
             let answer = async {
                 let Server(server) = checked(&request)?;
-                let mut grant =
+                let grant =
                     self.role.security.sync(&self.driver, &server.key_id, request.into_inner()).await?;
-                if grant.encryption() == Stage::Required {
-                    self.security_admin.disks.complete().await?;
-                }
-                // Gateways report the stage to their clients.
-                if grant.node_id == 0 {
-                    grant.set_encryption(self.security_admin.disks.actual(grant.encryption()));
-                }
+                self.security_admin.disks.follow(grant.encryption()).await?;
                 Ok(Grant { namenodes: self.role.namenodes(), ..grant })
             };
             self.responder.answer(Method::Sync, answer).await

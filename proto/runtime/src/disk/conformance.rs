@@ -106,14 +106,14 @@ fn mixes_direct_and_cached_transfers(disk: &dyn Disk, folder: &Path) {
     let mut memory: Vec<u8> = (0..=250).cycle().take(4 * ALIGNMENT).collect();
     let start = padding(&memory, 0);
     let memory = &mut memory[start..start + 3 * ALIGNMENT];
-    let (one, two) = memory[..2 * ALIGNMENT].split_at(ALIGNMENT);
-    file.write_direct_at(&[two, one], 0).expect("writes directly");
+    let (one, two) = memory[..2 * ALIGNMENT].split_at_mut(ALIGNMENT);
+    let expected = [&*two, one, b"tail"].concat();
+    file.write_direct_at(&mut [two, one], 0).expect("writes directly");
     file.write_all_at(b"tail", 2 * sector).expect("writes");
     file.release_preallocated().expect("releases space");
-    let expected = [two, one, b"tail"].concat();
 
     let reader = disk.open(&path, OpenMode::Read).expect("opens");
-    assert!(reader.write_direct_at(&[one], 0).is_err(), "a file opened to be read was written");
+    assert!(reader.write_direct_at(&mut [one], 0).is_err(), "a file opened to be read was written");
     disk.remove_file(&path).expect("removes");
     assert_eq!(reader.len().expect("knows its length"), expected.len() as u64);
     reader.read_direct_at(memory, expected.len(), 0).expect("reads a partial sector directly");

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, IoSlice};
+use std::ops::Deref;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -42,7 +43,12 @@ impl DirectIo {
     ///
     /// # Errors
     /// Fails if the disk is full or faulty. Any part of the bytes may have been written.
-    pub fn write_at(&self, file: &File, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+    pub fn write_at(
+        &self,
+        file: &File,
+        parts: &[impl Deref<Target = [u8]>],
+        mut offset: u64,
+    ) -> io::Result<()> {
         if !parts.iter().all(|part| is_aligned(part, offset)) {
             self.fall_back();
         }
@@ -100,7 +106,11 @@ impl DirectIo {
     }
 }
 
-fn write_all(file: &File, parts: &[&[u8]], mut offset: u64) -> Result<(), Errno> {
+fn write_all(
+    file: &File,
+    parts: &[impl Deref<Target = [u8]>],
+    mut offset: u64,
+) -> Result<(), Errno> {
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let mut rest = &mut slices[..];
     IoSlice::advance_slices(&mut rest, 0); // Skips empty parts.
@@ -202,7 +212,7 @@ mod tests {
     #[test]
     fn an_unaligned_write_falls_back_permanently() {
         let (file, direct) = (tempfile::tempfile().unwrap(), DirectIo::default());
-        direct.write_at(&file, &[b"abc", b"de"], 1).unwrap();
+        direct.write_at(&file, &[b"abc".to_vec(), b"de".to_vec()], 1).unwrap();
         assert!(direct.is_unavailable());
         let mut found = [9; 8];
         assert_eq!(direct.read_at(&file, &mut found, 0).unwrap(), 6);

@@ -263,7 +263,7 @@ impl DiskFile for RealFile {
         self.read_exact_at(&mut buffer[read..count], offset + read as u64)
     }
 
-    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+    fn write_direct_at(&self, parts: &mut [&mut [u8]], offset: u64) -> io::Result<()> {
         self.direct.write_at(&self.file, parts, offset)
     }
 

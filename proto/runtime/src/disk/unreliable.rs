@@ -422,7 +422,7 @@ impl DiskFile for UnreliableFile {
         self.file.read_direct_at(buffer, count, offset)
     }
 
-    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+    fn write_direct_at(&self, parts: &mut [&mut [u8]], offset: u64) -> io::Result<()> {
         assert!(self.shared.is_tracked() || parts.iter().all(|part| is_aligned(part, offset)));
         self.shared.wait_to_write_directly(parts);
         for _ in 1..parts.len() {

@@ -8,16 +8,14 @@
 //! checksums of its contents detect.
 
 use std::io;
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::path::Path;
 
-use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use parking_lot::{Mutex, RwLock};
 
 use super::{Cipher, DirectoryKey, Purpose};
 use crate::disk::DiskFile;
 use crate::disk::direct::{ALIGNMENT, padding};
-use crate::disk::huge_buffer::HugeBuffer;
 use crate::planted::{Safeguard, is_off};
 
 /// The header of a replica's data file, which keeps the data aligned for direct I/O.
@@ -215,7 +213,7 @@ impl EncryptedFile {
         for slot in new {
             slot.push_to(&mut slots);
         }
-        let mut header = Buffer::on_heap(self.header_bytes as usize);
+        let mut header = Buffer::zeroed(self.header_bytes as usize);
         let (salt, stored) = header.split_at_mut(SALT_BYTES);
         let stored = stored.as_chunks_mut().0;
         if slots.len() > stored.len() {
@@ -228,7 +226,7 @@ impl EncryptedFile {
         }
         // A direct write may outlast a power failure that loses a cached header.
         if is_direct {
-            self.file.write_direct_at(&[&header], 0)?;
+            self.file.write_direct_at(&mut [&mut header], 0)?;
         } else {
             self.file.write_all_at(&header, 0)?;
         }
@@ -243,32 +241,6 @@ impl EncryptedFile {
             self.cipher.encrypt(nonce, offset, &mut buffer);
             self.file.write_all_at(&buffer, self.header_bytes + offset)?;
             offset += piece.len() as u64;
-        }
-        Ok(())
-    }
-
-    /// Writes as many frames with one call as the pool has buffers for.
-    fn write_direct(&self, nonce: u64, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
-        let mut frames = parts.iter().flat_map(|part| part.chunks(FRAME_PAYLOAD_BYTES)).peekable();
-        while frames.peek().is_some() {
-            let start = offset;
-            let mut batch = Vec::new();
-            while let Some(frame) = frames.peek() {
-                let mut buffer = match HugeBuffer::take() {
-                    Some(huge) => Buffer::Huge(huge, frame.len()),
-                    None if batch.is_empty() => Buffer::on_heap(frame.len()),
-                    None => break,
-                };
-                for (to, from) in buffer.chunks_mut(PIECE_BYTES).zip(frame.chunks(PIECE_BYTES)) {
-                    to.copy_from_slice(from);
-                    self.cipher.encrypt(nonce, offset, to);
-                    offset += to.len() as u64;
-                }
-                batch.push(buffer);
-                frames.next();
-            }
-            let parts: Vec<&[u8]> = batch.iter().map(Deref::deref).collect();
-            self.file.write_direct_at(&parts, self.header_bytes + start)?;
         }
         Ok(())
     }
@@ -324,9 +296,16 @@ impl DiskFile for EncryptedFile {
         self.append(offset, bytes.len(), false, |nonce| self.write_cached(nonce, bytes, offset))
     }
 
-    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+    fn write_direct_at(&self, parts: &mut [&mut [u8]], offset: u64) -> io::Result<()> {
         let count = parts.iter().map(|part| part.len()).sum();
-        self.append(offset, count, true, |nonce| self.write_direct(nonce, parts, offset))
+        self.append(offset, count, true, |nonce| {
+            let mut start = offset;
+            for part in &mut *parts {
+                self.cipher.encrypt(nonce, start, part);
+                start += part.len() as u64;
+            }
+            self.file.write_direct_at(parts, self.header_bytes + offset)
+        })
     }
 
     fn preallocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
@@ -365,16 +344,17 @@ impl DiskFile for EncryptedFile {
     }
 }
 
-/// Memory that is aligned for direct I/O, and the length that is used.
-pub(super) enum Buffer {
-    Huge(HugeBuffer, usize),
-    Heap(Vec<u8>, usize),
-}
+/// Memory that is aligned for direct I/O.
+pub(super) struct Buffer(Vec<u8>);
 
 impl Buffer {
-    /// Returns `bytes` zeros.
-    pub(super) fn on_heap(bytes: usize) -> Self {
-        Self::Heap(vec![0; bytes + ALIGNMENT], bytes)
+    pub(super) fn zeroed(bytes: usize) -> Self {
+        Self(vec![0; bytes + ALIGNMENT])
+    }
+
+    fn aligned(&self) -> Range<usize> {
+        let start = padding(&self.0, 0);
+        start..start + self.0.len() - ALIGNMENT
     }
 }
 
@@ -382,21 +362,13 @@ impl Deref for Buffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        match self {
-            Self::Huge(memory, bytes) => &memory[..*bytes],
-            Self::Heap(memory, bytes) => &memory[padding(memory, 0)..][..*bytes],
-        }
+        &self.0[self.aligned()]
     }
 }
 
 impl DerefMut for Buffer {
     fn deref_mut(&mut self) -> &mut [u8] {
-        match self {
-            Self::Huge(memory, bytes) => &mut memory[..*bytes],
-            Self::Heap(memory, bytes) => {
-                let start = padding(memory, 0);
-                &mut memory[start..][..*bytes]
-            }
-        }
+        let aligned = self.aligned();
+        &mut self.0[aligned]
     }
 }

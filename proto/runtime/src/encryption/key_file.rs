@@ -210,7 +210,7 @@ fn paths(dir: &Path) -> [PathBuf; 2] {
 fn read_copy(disk: &dyn Disk, path: &Path) -> io::Result<KeyFile> {
     let file = disk.open(path, OpenMode::Read)?;
     let count = file.len()?.min(BYTES_MAX) as usize;
-    let mut buffer = Buffer::on_heap(count.next_multiple_of(ALIGNMENT));
+    let mut buffer = Buffer::zeroed(count.next_multiple_of(ALIGNMENT));
     file.read_direct_at(&mut buffer, count, 0)?;
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it is damaged");
     KeyFile::decode(&buffer[..count]).ok_or_else(damaged)

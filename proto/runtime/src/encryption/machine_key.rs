@@ -4,6 +4,7 @@
 //! from that file, because an absent directory or another datanode may need it.
 
 use std::io::{self, Read, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use doldam_proto::security::Secret;
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
 use super::new_secret;
 use crate::Seams;
@@ -213,18 +216,28 @@ impl MachineKey {
     fn run(&self, action: &'static str, input: &[u8]) -> Result<Vec<u8>, MachineKeyError> {
         let run = || {
             let mut command = Command::new(&self.path);
-            let mut child =
-                command.arg(action).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+            let mut child = command
+                .arg(action)
+                .process_group(0)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()?;
             // The input fits into the pipe. If the command does not read it, its exit status tells why.
             _ = child.stdin.take().map(|mut stdin| stdin.write_all(input));
             let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
             let (sender, receiver) = mpsc::channel();
+            let pid = Pid::from_child(&child);
             std::thread::Builder::new().spawn(move || {
                 let mut output = Vec::new();
-                sender.send(stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).map(|_| output))
+                let read = stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut output);
+                // The timeout also covers the exit. Until `child` is reaped, its process group is safe to kill.
+                let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+                let exited = retry_on_intr(|| waitid(WaitId::Pid(pid), options));
+                sender.send(read.and(exited.map_err(io::Error::from)).map(|_| output))
             })?;
             let Ok(output) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
-                child.kill().and_then(|()| child.wait())?;
+                kill_process_group(pid, Signal::KILL)?;
+                child.wait()?;
                 return Err(io::Error::other(format!("no response for {COMMAND_TIMEOUT:?}")));
             };
             let status = child.wait()?;

@@ -90,10 +90,11 @@ proptest! {
                 }
                 Step::Direct(pages) => {
                     model.resize(model.len().next_multiple_of(4096), 0);
-                    let mut part = Buffer::on_heap(pages * 4096);
-                    part.fill(fill);
-                    file.write_direct_at(&[&part, &part], model.len() as u64).unwrap();
-                    model.resize(model.len() + 2 * part.len(), fill);
+                    let mut buffer = Buffer::zeroed(2 * pages * 4096);
+                    buffer.fill(fill);
+                    let (one, two) = buffer.split_at_mut(pages * 4096);
+                    file.write_direct_at(&mut [one, two], model.len() as u64).unwrap();
+                    model.resize(model.len() + buffer.len(), fill);
                 }
                 Step::FailedAppend(at) => {
                     disk.plan(Fault::From { at, errno: EIO });
@@ -287,4 +288,13 @@ fn a_command_must_unwrap_what_it_wraps() {
             "{name}"
         );
     }
+}
+
+#[test]
+#[ignore = "waits for the command's timeout"]
+fn a_command_that_closes_its_output_and_hangs_is_killed() {
+    let dir = tempfile::tempdir().unwrap();
+    let hanging = command_key(dir.path(), "hanging", "exec sleep 60 >&-");
+    let error = hanging.current().unwrap_err().to_string();
+    assert!(error.ends_with("hanging wrap` failed: no response for 20s"), "{error}");
 }

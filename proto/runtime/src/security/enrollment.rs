@@ -11,7 +11,7 @@ use doldam_proto::id::ClusterId;
 use doldam_proto::security::{AUTHORIZATION_KEY, JoinToken, REVOKED_KEY, ServerRole, is_host_name};
 use doldam_proto::wire::security_service_client::SecurityServiceClient;
 use doldam_proto::wire::{
-    DiskKeysReport, EnrollRequest, Grant, LockedDirectory, ServerReport, SyncRequest,
+    DiskKeysReport, EnrollRequest, Grant, ServerReport, SyncRequest, WrappedKeys,
 };
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Request, Response, Status};
@@ -104,8 +104,17 @@ pub struct Enrollment {
     reenrolls: bool,
     /// What a datanode with encrypted directories adds to its reports.
     pub disk_keys: Option<DiskKeysReport>,
-    /// The locked directory with which a datanode enrolls in place of its former key.
-    pub locked: Option<LockedDirectory>,
+    /// What a datanode adds when it enrolls again.
+    pub readmission: Readmission,
+}
+
+/// How a datanode's key relates to its former ones.
+#[derive(Clone, Default)]
+pub struct Readmission {
+    /// The `KEY` file with which it enrolls in place of its former key.
+    pub locked: Option<WrappedKeys>,
+    /// Whether enrolling must fail if all its former keys are revoked.
+    pub unless_revoked: bool,
 }
 
 impl Enrollment {
@@ -129,7 +138,7 @@ impl Enrollment {
             is_revoked: false,
             reenrolls: false,
             disk_keys: None,
-            locked: None,
+            readmission: Readmission::default(),
         }
     }
 
@@ -178,8 +187,9 @@ impl Enrollment {
         bearer.set_sensitive(true);
         let ServerDescription { address, node_uuid, host_names, .. } = self.server.clone();
         let public_key = self.identity.public_key().await?;
-        let locked = self.locked.clone();
-        let message = EnrollRequest { public_key, address, node_uuid, host_names, locked };
+        let Readmission { locked, unless_revoked } = self.readmission.clone();
+        let message =
+            EnrollRequest { public_key, address, node_uuid, host_names, locked, unless_revoked };
         self.leader = None;
         let grant = self.call(&net, |mut service| {
             let mut request = Request::new(message.clone());

@@ -60,14 +60,19 @@ async fn restart(cluster: &mut Cluster, index: usize) {
     assert!(cluster.datanodes[index].server.stop());
     cluster.datanodes[index].server.restart();
     wait_for_log(cluster, &cluster.datanodes[index].server, "datanode ready at").await;
-    cluster.wait_until_live(DATANODES).await;
+    cluster.wait_until_live(cluster.datanodes.len()).await;
 }
 
-async fn convert(cluster: &mut Cluster) {
+/// Returns the manual's commands that add a spare, require encryption, and convert a directory.
+fn steps() -> [String; 3] {
     let manual = document("docs/encryption.md");
     let blocks =
         code(manual.split("\n## ").find(|it| it.starts_with("Encrypting an")).unwrap(), "sh");
-    let [add, require, drain] = &blocks[..] else { panic!("{blocks:?}") };
+    std::array::from_fn(|index| blocks[index].clone())
+}
+
+async fn convert(cluster: &mut Cluster) {
+    let [add, require, drain] = &steps();
     let refused = cluster.doldam(&["admin", "security", "require-encryption"]);
     assert_contains(
         &String::from_utf8_lossy(&refused.stderr),
@@ -137,6 +142,21 @@ async fn a_cluster_is_converted_under_load_without_a_failed_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_directory_with_an_open_pack_is_converted() {
+    let mut cluster = start(Layout::new(1).secure(), 1).await;
+    let key = cluster.machine_key(0);
+    cluster.datanodes[0].server.command().arg("--disk-key-file").arg(key);
+    restart(&mut cluster, 0).await;
+    let client = cluster.client().await;
+    client.write("/small", "small").await.unwrap();
+    for step in steps() {
+        follow(&cluster, &step, 0);
+    }
+    assert!(cluster.datanodes[0].dir.join("KEY").exists());
+    assert_eq!(client.read("/small").await.unwrap(), &b"small"[..]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn encryption_is_not_required_or_reported_while_a_plain_datanode_may_have_replicas() {
     let mut cluster = start(Layout::new(1).secure(), 1).await;
     cluster.client().await.write("/plain", "plain").await.unwrap();
@@ -160,9 +180,10 @@ async fn encryption_is_not_required_or_reported_while_a_plain_datanode_may_have_
         cluster.doldam(&["admin", "security", "require-encryption"]).status.success().then_some(())
     };
     cluster.until("encryption is required", require).await;
-    assert_contains(
-        &String::from_utf8_lossy(&cluster.doldam(&["doctor"]).stdout),
-        "encryption is incomplete",
+    let advice = String::from_utf8(cluster.doldam(&["doctor"]).stdout).unwrap();
+    assert!(
+        advice.contains("encryption is incomplete") && !advice.contains("nearly full"),
+        "{advice}"
     );
     cluster.datanodes[0].server.kill();
     let arguments =
@@ -175,4 +196,12 @@ async fn encryption_is_not_required_or_reported_while_a_plain_datanode_may_have_
     drop(alone);
     cluster.datanodes[0].server.restart();
     cluster.until("the plain replica counts", || has_stage(Encryption::Required)).await;
+
+    // A namenode that has not heard of that replica still knows.
+    wait_for_log(&cluster, &cluster.namenode, "is_complete=false").await;
+    cluster.datanodes[0].server.kill();
+    cluster.namenode.kill();
+    cluster.namenode.restart();
+    let status = cluster.client().await.security_status().await.unwrap();
+    assert_eq!(status.encryption, Encryption::Required);
 }

@@ -109,14 +109,38 @@ async fn the_namenode_unlocks_datanodes_that_have_lost_their_machine_keys() {
 async fn a_renewed_token_does_not_readmit_a_revoked_datanode_that_has_lost_its_key() {
     let mut cluster = filled(1).await;
     lose_machine_keys(&mut cluster);
+    revoke_and_expect_refusal(&mut cluster).await;
+    assert!(!cluster.machine_key(0).exists());
+}
+
+/// Revokes the stopped datanode, and starts it with a watched join token.
+async fn revoke_and_expect_refusal(cluster: &mut Cluster) {
     cluster.doldam_ok(&["admin", "security", "revoke", &cluster.datanodes[0].address]);
     let token = cluster.folder().join("token");
     fs::write(&token, cluster.join_token("datanode")).unwrap();
     let command = cluster.datanodes[0].server.command().env_remove("DOLDAM_JOIN_TOKEN");
     command.args(["--wait-for-join-token", "--join-token-file", text(&token)]);
     cluster.datanodes[0].server.restart();
-    wait_for_log(&cluster, &cluster.datanodes[0].server, "was revoked").await;
-    assert!(!cluster.machine_key(0).exists());
+    wait_for_log(cluster, &cluster.datanodes[0].server, "its datanode 1 was revoked").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_datanode_replaces_a_deleted_machine_key() {
+    let mut cluster = filled(1).await;
+    let key_files =
+        || ["KEY", "KEY.copy"].map(|name| fs::read(cluster.datanodes[0].dir.join(name)).unwrap());
+    let [before, _] = key_files();
+    fs::remove_file(cluster.machine_key(0)).unwrap();
+    let is_wrapped_again = async || {
+        let [first, second] = key_files();
+        (first != before && first == second).then_some(())
+    };
+    cluster.until("the new key wraps the directory's", is_wrapped_again).await;
+    let server = &mut cluster.datanodes[0].server;
+    server.kill();
+    server.command().env_remove("DOLDAM_JOIN_TOKEN");
+    server.restart();
+    assert_intact(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,6 +165,16 @@ async fn an_old_backup_makes_up_for_all_machine_keys_and_the_cluster_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datanode_returns_to_metadata_from_before_it_lost_its_machine_key() {
+    enroll_again(&mut restored_to_before_a_key_loss().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewed_token_does_not_readmit_a_revoked_datanode_whose_key_a_restore_has_lost() {
+    revoke_and_expect_refusal(&mut restored_to_before_a_key_loss().await).await;
+}
+
+/// Returns a cluster whose stopped datanode has a newer private key than the metadata knows.
+async fn restored_to_before_a_key_loss() -> Cluster {
     let mut cluster = filled(1).await;
     let old = cluster.folder().join("old.backup");
     cluster.doldam_ok(&["admin", "backup", text(&old)]);
@@ -159,7 +193,7 @@ async fn a_datanode_returns_to_metadata_from_before_it_lost_its_machine_key() {
     ]);
     cluster.namenode.restart();
     cluster.client().await;
-    enroll_again(&mut cluster).await;
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use super::{check_hash, invalid, refuse};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::node::reserve_id;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::security;
+use crate::engine::records::{format, security};
 
 const JOIN_TOKENS_MAX: usize = 256;
 /// Maximum number of servers, including revoked ones. All of them fit into one response.
@@ -67,7 +67,12 @@ pub(super) fn enroll(
         let uuid = NodeUuid::from_slice(&command.node_uuid);
         let uuid = uuid.ok_or_else(|| invalid("node_uuid", "must have 16 bytes"))?;
         server.node_id = reserve_id(txn, uuid, &server.address)?.0;
-        if others.iter().any(|other| other.node_id == server.node_id && !other.revoked) {
+        others.retain(|other| other.node_id == server.node_id && !other.revoked);
+        // In two commands, a crash between them would look like an operator's revocation.
+        if command.replaces {
+            format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+            others.iter().try_for_each(|other| revoke(txn, record, &other.key_id))?;
+        } else if !others.is_empty() {
             let why = format!(
                 "datanode {0} has already enrolled with another key; if that key is lost, run `doldam admin security \
                  revoke {0}` first",

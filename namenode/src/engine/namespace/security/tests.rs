@@ -38,10 +38,14 @@ fn invite(world: &mut World, token: u8, uses: u32, lifetime_ms: u64) {
 }
 
 fn enroll(world: &mut World, key: u8, node: u8, token: u8) -> Result<Outcome, FsError> {
+    change(world, Change::Enroll(enrollment(key, node, token)))
+}
+
+fn enrollment(key: u8, node: u8, token: u8) -> EnrollServer {
     let (role, address) = (ServerRole::Datanode.into(), format!("10.0.0.{node}:9000"));
     let server = Some(ServerRecord { key_id: hash(key), role, address, ..ServerRecord::default() });
     let node_uuid = vec![node; 16].into();
-    change(world, Change::Enroll(EnrollServer { server, join_token_hash: hash(token), node_uuid }))
+    EnrollServer { server, join_token_hash: hash(token), node_uuid, replaces: false }
 }
 
 /// Runs a request of the authenticated `user`, from the client with this number.
@@ -100,6 +104,19 @@ fn a_datanode_keeps_its_id_and_has_one_key_until_that_is_revoked() {
     assert_refused(enroll(&mut world, 10, 3, 1), "revoked");
     enroll(&mut world, 11, 3, 1).unwrap();
     assert_eq!(security::server(&world.tables, &hash(11)).unwrap().unwrap().node_id, 3);
+}
+
+#[test]
+fn a_datanode_loses_its_former_key_only_together_with_getting_the_new_one() {
+    let mut world = secured();
+    invite(&mut world, 1, 3, 1000);
+    enroll(&mut world, 10, 3, 1).unwrap();
+    enroll(&mut world, 20, 4, 1).unwrap();
+    let replace = |key| Change::Enroll(EnrollServer { replaces: true, ..enrollment(key, 3, 1) });
+    change(&mut world, replace(11)).unwrap();
+    assert_refused(change(&mut world, replace(12)), "used up");
+    let is_revoked = |key| security::server(&world.tables, &hash(key)).unwrap().unwrap().revoked;
+    assert_eq!([10, 11, 20].map(is_revoked), [true, false, false]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use doldam_proto::security::ServerRole;
 use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::security_command::Change;
 use doldam_proto::wire::{
-    DiskEncryption, EnrollRequest, LockedDirectory, VolumeEncryption, VolumeMode, VolumeStatus,
+    DiskEncryption, EnrollRequest, VolumeEncryption, VolumeMode, VolumeStatus,
 };
 use doldam_runtime::encryption::KeyFile;
 use tracing::{info, warn};
@@ -49,7 +49,8 @@ impl DiskAdmin {
 
     /// Returns the change that keeps new replicas off plain directories, unless writes would then fail.
     pub(super) async fn require(&self) -> Result<Change, FsError> {
-        if !self.role.security.record(&self.driver).await?.required {
+        let record = self.role.security.record(&self.driver).await?;
+        if !record.required {
             let why = "it admits datanodes without a certificate; run `doldam admin security require` first";
             return Err(refuse("cluster", why));
         }
@@ -67,7 +68,7 @@ impl DiskAdmin {
             let why = "it has reported no encrypted data directory; set `disk_key_file` and add one, or forget it";
             return Err(refuse(&format!("datanode {name}"), why));
         }
-        self.change_to(self.reached_stage()).await
+        self.change_to(self.reached_stage().max(record.disks.unwrap_or_default().stage())).await
     }
 
     async fn change_to(&self, stage: Stage) -> Result<Change, FsError> {
@@ -93,25 +94,32 @@ impl DiskAdmin {
         }
     }
 
-    /// Returns the `stored` stage, or a lower one while a plain directory has returned with replicas.
-    pub(super) fn actual(&self, stored: Stage) -> Stage {
-        let has_plain =
-            |node: &Node| node.load.volumes.iter().any(|it| is_plain(it) && it.replicas > 0);
-        if stored == Stage::Complete && self.cluster_state.cluster().nodes().any(has_plain) {
-            Stage::Required
-        } else {
-            stored
-        }
+    fn has_volume(&self, matches: impl Fn(&VolumeStatus) -> bool) -> bool {
+        self.cluster_state.cluster().nodes().any(|node| node.load.volumes.iter().any(&matches))
     }
 
-    /// Records that the last plain directory is gone, if it is. Encryption must be required.
-    pub(super) async fn complete(&self) -> Result<(), FsError> {
-        if self.reached_stage() == Stage::Complete {
-            self.role
-                .security
-                .commit(&self.driver, None, self.change_to(Stage::Complete).await?)
-                .await?;
-            info!("all data directories are encrypted");
+    /// Returns the stage for operators: the `stored` one, or a lower one while there is a plain directory. Even an
+    /// empty one has its datanode's private key.
+    pub(super) fn actual(&self, stored: Stage) -> Stage {
+        if self.has_volume(is_plain) { stored.min(Stage::Required) } else { stored }
+    }
+
+    /// Changes the `stored` stage if the last plain directory is gone, or one has returned with replicas. The next
+    /// leader may never hear of that one.
+    pub(super) async fn follow(&self, stored: Stage) -> Result<(), FsError> {
+        let stage = match stored {
+            Stage::Required => self.reached_stage(),
+            Stage::Complete if self.has_volume(|it| is_plain(it) && it.replicas > 0) => {
+                Stage::Required
+            }
+            Stage::Optional | Stage::Complete => stored,
+        };
+        if stage != stored {
+            self.role.security.commit(&self.driver, None, self.change_to(stage).await?).await?;
+            info!(
+                is_complete = stage == Stage::Complete,
+                "the encryption of the data directories has changed"
+            );
         }
         Ok(())
     }
@@ -135,50 +143,36 @@ impl DiskAdmin {
         live.map(|node| node.identity.label().to_owned()).collect()
     }
 
-    /// Revokes the former key of the datanode that enrolls with `request`, whose directory with the `locked` key file
-    /// a recovery key must open. The join token with `token_hash` must have a use left.
-    pub(super) async fn readmit(
-        &self,
-        request: &EnrollRequest,
-        locked: LockedDirectory,
-        token_hash: &[u8],
-    ) -> Result<(), FsError> {
+    /// Checks a datanode's `request` against its former keys. To replace them, it must have a `KEY` file that a
+    /// recovery key opens.
+    pub(super) async fn check_enrollment(&self, request: &EnrollRequest) -> Result<(), FsError> {
         let this = &self.role.security;
-        let record = this.record(&self.driver).await?;
-        let file = locked.keys.and_then(KeyFile::from_message);
-        let file =
-            file.filter(|file| Some(file.node()) == NodeUuid::from_slice(&request.node_uuid));
-        let keys = DiskKeys::recovery_keys(this, &record);
-        let opened = file
-            .filter(|file| file.recover(&keys.for_node(file.node()), &this.seams.random).is_some());
-        let uuid = opened
-            .ok_or_else(|| refuse("data directory", "no recovery key of this cluster fits"))?
-            .node();
+        // The enrollment itself refuses a malformed UUID.
+        let Some(uuid) = NodeUuid::from_slice(&request.node_uuid) else { return Ok(()) };
+        if let Some(locked) = request.locked.clone() {
+            let keys =
+                DiskKeys::recovery_keys(this, &this.record(&self.driver).await?).for_node(uuid);
+            let file = KeyFile::from_message(locked).filter(|file| file.node() == uuid);
+            if file.and_then(|file| file.recover(&keys, &this.seams.random)).is_none() {
+                return Err(refuse("data directory", "no recovery key of this cluster fits"));
+            }
+        }
         let read = self
             .driver
             .read(|tables| Ok((node_uuids::get(tables, uuid)?, security::servers(tables)?)));
         let (Some(node), mut former) = read.await? else { return Ok(()) };
         former.retain(|it| it.role() == ServerRole::Datanode && it.node_id == node.0);
-        if locked.unless_revoked && !former.is_empty() && former.iter().all(|it| it.revoked) {
+        if request.unless_revoked && !former.is_empty() && former.iter().all(|it| it.revoked) {
             return Err(refuse("data directory", format!("its datanode {node} was revoked")));
         }
-        former.retain(|it| !it.revoked && it.key_id != authority::key_id(&request.public_key));
-        // Without a use left, the enrollment fails with its own message.
-        if former.is_empty()
-            || !record.join_tokens.iter().any(|it| it.hash == token_hash && it.uses > 0)
-        {
-            return Ok(());
+        let key_id = authority::key_id(&request.public_key);
+        if request.locked.is_some() && former.iter().any(|it| !it.revoked && it.key_id != key_id) {
+            if self.cluster_state.cluster().node(node).is_some_and(Node::is_connected) {
+                let why = format!("its datanode {node} is running with another key");
+                return Err(refuse("data directory", why));
+            }
+            warn!(%node, address = request.address, "a datanode without its machine key enrolls again");
         }
-        if self.cluster_state.cluster().node(node).is_some_and(Node::is_connected) {
-            return Err(refuse(
-                "data directory",
-                format!("its datanode {node} is running with another key"),
-            ));
-        }
-        for server in former {
-            this.commit(&self.driver, None, Change::RevokeServer(server.key_id)).await?;
-        }
-        warn!(%node, address = request.address, "a datanode without its machine key enrolls again");
         Ok(())
     }
 }

@@ -121,7 +121,7 @@ impl Shared {
         });
     }
 
-    pub(super) fn wait_to_write_directly(&self, parts: &[&[u8]]) {
+    pub(super) fn wait_to_write_directly(&self, parts: &[&mut [u8]]) {
         let mut state = self.state.lock();
         state.targeted.direct_written += parts.iter().map(|part| part.len() as u64).sum::<u64>();
         self.released.wait_while(&mut state, |state| state.targeted.holds_direct_writes);
