@@ -1,8 +1,8 @@
 //! Accepts connections, distinguishes TLS, plain block streams and Hadoop clients by their first byte, and spreads them
 //! over the data runtimes.
 //!
-//! The handshake greeting is sent from here, because a slow disk can block a data thread for seconds. A client that
-//! probes an unresponsive pipeline for the failed datanode takes the greeting as a sign of life.
+//! The TLS handshake and the greeting happen here, because a slow disk or heavy load can occupy a data thread for
+//! seconds. A peer that connects, or probes an unresponsive pipeline, takes a datanode without them for dead.
 
 use std::convert::Infallible;
 use std::io;
@@ -39,6 +39,18 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
+/// A connection that is ready to move to a data runtime.
+enum Arrival {
+    Hadoop(Box<dyn Incoming>),
+    Blocks(Greeted),
+}
+
+/// A block stream whose peer has been sent the greeting.
+enum Greeted {
+    Plain(Box<dyn Incoming>),
+    Tls { stream: BoxStream, peer: String, session: Session },
+}
+
 /// Accepts connections until the server stops. It starts only after the datanode has joined a cluster, because the
 /// handshake needs the cluster id. Until then, connections wait in the listen backlog.
 pub(crate) async fn listen(
@@ -55,17 +67,13 @@ pub(crate) async fn listen(
     let greeting = handshake::encode(cluster);
     let limit = ConnectionLimit::new(node.limits.connections);
     let mut warned_at: Option<Instant> = None;
-    let hand_over = |(mut incoming, admitted, first): (Box<dyn Incoming>, Admitted, Option<u8>)| {
+    let hand_over = |arrival: Arrival, admitted: Admitted| {
         let node = Arc::clone(&node);
-        let is_tls = first == Some(TLS_FIRST_BYTE);
-        if first.is_some_and(transfer::starts_with) {
-            runtimes.spawn_on_next("data transfer", move || start_hadoop(node, incoming, admitted));
-        } else if !is_tls && let Err(cause) = incoming.greet(&greeting) {
-            debug!(peer = incoming.peer(), %cause, "the peer disconnected");
-        } else {
-            runtimes.spawn_on_next("block stream", move || {
-                start(node, cluster, incoming, admitted, is_tls)
-            });
+        match arrival {
+            Arrival::Hadoop(incoming) => runtimes
+                .spawn_on_next("data transfer", move || start_hadoop(node, incoming, admitted)),
+            Arrival::Blocks(greeted) => runtimes
+                .spawn_on_next("block stream", move || start(node, cluster, greeted, admitted)),
         }
     };
     let mut arrivals = FuturesUnordered::new();
@@ -73,13 +81,15 @@ pub(crate) async fn listen(
         let accepted = tokio::select! {
             biased;
             () = stopping.cancelled() => return Ok(()),
-            Some(arrival) = arrivals.next() => {
-                hand_over(arrival);
+            Some((arrival, admitted)) = arrivals.next() => {
+                if let Some(arrival) = arrival {
+                    hand_over(arrival, admitted);
+                }
                 continue;
             }
             accepted = listener.accept() => accepted,
         };
-        let mut incoming = match accepted {
+        let incoming = match accepted {
             Ok(incoming) => incoming,
             Err(cause) => {
                 warn!(%cause, "cannot accept a connection");
@@ -98,11 +108,37 @@ pub(crate) async fn listen(
             respond_busy(&node, &greeting, incoming);
             continue;
         };
-        arrivals.push(async move {
-            let first = timeout(FIRST_BYTE_TIMEOUT, incoming.first_byte()).await.ok().flatten();
-            (incoming, admitted, first)
-        });
+        let (node, greeting) = (&node, &greeting);
+        arrivals
+            .push(async move { (receive(node, greeting, incoming, &admitted).await, admitted) });
     }
+}
+
+/// Determines the peer's protocol, and greets it unless it is a Hadoop client. Returns `None` if that fails.
+async fn receive(
+    node: &Node,
+    greeting: &[u8],
+    mut incoming: Box<dyn Incoming>,
+    admitted: &Admitted,
+) -> Option<Arrival> {
+    let first = timeout(FIRST_BYTE_TIMEOUT, incoming.first_byte()).await.ok().flatten();
+    if first.is_some_and(transfer::starts_with) {
+        return Some(Arrival::Hadoop(incoming));
+    }
+    let peer = incoming.peer();
+    let greeted = if first == Some(TLS_FIRST_BYTE) {
+        tokio::select! {
+            biased;
+            greeted = Box::pin(accept_tls(node, greeting, incoming)) => greeted,
+            () = admitted.evicted() => return None,
+        }
+    } else {
+        incoming.greet(greeting).map(|()| Greeted::Plain(incoming))
+    };
+    greeted
+        .inspect_err(|cause| debug!(peer, %cause, "a handshake failed"))
+        .ok()
+        .map(Arrival::Blocks)
 }
 
 async fn start_hadoop(node: Arc<Node>, incoming: Box<dyn Incoming>, admitted: Admitted) {
@@ -123,34 +159,19 @@ fn respond_busy(node: &Node, greeting: &[u8], mut incoming: Box<dyn Incoming>) {
     }
 }
 
-async fn start(
-    node: Arc<Node>,
-    cluster: ClusterId,
-    incoming: Box<dyn Incoming>,
-    admitted: Admitted,
-    is_tls: bool,
-) {
-    let peer = incoming.peer();
-    let stream = match incoming.register() {
+async fn start(node: Arc<Node>, cluster: ClusterId, greeted: Greeted, admitted: Admitted) {
+    let (peer, stream, session) = match greeted {
+        Greeted::Plain(incoming) => (incoming.peer(), incoming.register(), None),
+        Greeted::Tls { mut stream, peer, session } => {
+            (peer, stream.rebind().map(|()| stream), Some(session))
+        }
+    };
+    let stream = match stream {
         Ok(stream) => stream,
         Err(cause) => return warn!(peer, %cause, "cannot serve a connection"),
     };
     let deadlines = node.config.serving_deadlines();
     let stranger_until = Instant::now() + deadlines.progress;
-    let (stream, session) = if is_tls {
-        let accepted = tokio::select! {
-            biased;
-            () = node.stopping.cancelled() => return,
-            accepted = accept_tls(&node, cluster, stream) => accepted,
-            () = admitted.evicted() => return,
-        };
-        match accepted {
-            Ok((stream, session)) => (stream, Some(session)),
-            Err(cause) => return debug!(peer, %cause, "a TLS handshake failed"),
-        }
-    } else {
-        (stream, None)
-    };
     let mut connection = BlockConnection::greeted(stream, &peer, cluster, deadlines);
     // Wait as long as for data. A writer sends its handshake with its first frame, so a shorter timeout would
     // disconnect slow writers.
@@ -173,16 +194,18 @@ async fn start(
 /// Accepts the TLS handshake, and then sends the block stream greeting over TLS.
 async fn accept_tls(
     node: &Node,
-    cluster: ClusterId,
-    stream: BoxStream,
-) -> io::Result<(BoxStream, Session)> {
-    let (mut stream, session) = node.security.identity.tls().accept_blocks(stream).await?;
+    greeting: &[u8],
+    incoming: Box<dyn Incoming>,
+) -> io::Result<Greeted> {
+    let peer = incoming.peer();
+    let tls = node.security.identity.tls();
+    let (mut stream, session) = tls.accept_blocks(incoming.register()?).await?;
     let greet = async {
-        stream.write_all(&handshake::encode(cluster)).await?;
+        stream.write_all(greeting).await?;
         stream.flush().await
     };
     timeout(HANDSHAKE_TIMEOUT, greet).await??;
-    Ok((stream, session))
+    Ok(Greeted::Tls { stream, peer, session })
 }
 
 #[cfg(test)]

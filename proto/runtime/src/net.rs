@@ -47,6 +47,14 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
         (read, Sender(Half::Other(write)))
     }
 
+    /// Binds the stream to the current runtime, which from then on waits for its socket.
+    ///
+    /// # Errors
+    /// Fails without changing the stream if the operating system refuses the registration.
+    fn rebind(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns whether the stream runs in virtual time. Protocols on such a stream must not depend on the real clock.
     fn is_simulated(&self) -> bool {
         false
@@ -62,6 +70,11 @@ impl ByteStream for TcpStream {
     fn into_reader_and_sender(self: Box<Self>) -> (BoxReadHalf, Sender) {
         let (read, write) = (*self).into_split();
         (Box::new(read), Sender(Half::Tcp(write)))
+    }
+
+    fn rebind(&mut self) -> io::Result<()> {
+        *self = Self::from_std(SockRef::from(&*self).try_clone()?.into())?;
+        Ok(())
     }
 }
 
@@ -357,6 +370,22 @@ mod tests {
         client.read_to_end(&mut answer).await.unwrap();
         assert_eq!(answer, b"ping");
         served.await.unwrap();
+    }
+
+    #[test]
+    fn a_rebound_stream_outlives_its_former_runtime() {
+        let runtime =
+            || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut stream = runtime().block_on(RealNet.connect(&address)).unwrap();
+        listener.accept().unwrap().0.write_all(b"ping").unwrap();
+        let mut received = Vec::new();
+        runtime().block_on(async {
+            stream.rebind().unwrap();
+            stream.read_to_end(&mut received).await.unwrap();
+        });
+        assert_eq!(received, b"ping");
     }
 
     #[tokio::test]

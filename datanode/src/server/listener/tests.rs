@@ -2,11 +2,13 @@
 
 use doldam_proto::convert::block_stream::BlockOperation;
 use doldam_proto::file::Durability;
+use doldam_proto::security::{ServerRole, role_name};
 use doldam_proto::wire;
 use doldam_runtime::Seams;
 use doldam_runtime::connection::Deadlines;
 use doldam_runtime::net::memory::MemoryNet;
 use doldam_runtime::net::{Net, RealNet};
+use doldam_runtime::security::Tls;
 
 use super::*;
 use crate::config::DatanodeConfig;
@@ -20,24 +22,41 @@ const MIB: usize = 1 << 20;
 /// The `client_timeout` of the datanodes in these tests.
 const TIMEOUT: Duration = Duration::from_secs(7);
 
+/// Gives `node` a certificate, and returns a network that trusts it.
+fn certify(node: &TestNode) -> Arc<dyn Net> {
+    let own = rcgen::generate_simple_self_signed([role_name(CLUSTER, ServerRole::Datanode)]);
+    let own = own.unwrap();
+    let (chain, key) = ([own.cert.der().to_vec().into()], own.signing_key.serialize_der());
+    node.node.security.identity.tls().install(CLUSTER, &chain, &chain, &key).unwrap();
+    Tls::for_client(CLUSTER, &chain).unwrap().secure(Arc::new(RealNet))
+}
+
 #[tokio::test]
 async fn the_handshake_completes_while_the_serving_thread_is_blocked_on_disk() {
-    let listener = RealNet.bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let node = TestNode::over(1, Seams::system(), address.clone(), |_| {});
-    let block = bytes(100);
-    store_block(&node.store, key(1), &block, true);
-    let runtimes = Arc::new(DataRuntimes::start(&node.tasks, "data", 1, 1).unwrap());
-    let (disk, waiting) = std::sync::mpsc::channel::<()>();
-    runtimes.spawn_on_next("a write", move || async move { assert!(waiting.recv().is_err()) });
-    node.tasks.spawn_critical("listener", listen(Arc::clone(&node.node), listener, runtimes));
+    for is_tls in [false, true] {
+        let listener = RealNet.bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let node = TestNode::over(1, Seams::system(), address.clone(), |_| {});
+        let block = bytes(100);
+        store_block(&node.store, key(1), &block, true);
+        let runtimes = Arc::new(DataRuntimes::start(&node.tasks, "data", 1, 1).unwrap());
+        let (disk, waiting) = std::sync::mpsc::channel::<()>();
+        runtimes.spawn_on_next("a write", move || async move { assert!(waiting.recv().is_err()) });
+        node.tasks.spawn_critical("listener", listen(Arc::clone(&node.node), listener, runtimes));
 
-    let connecting = BlockConnection::connect(&RealNet, &address, CLUSTER, Deadlines::default());
-    let mut connection = connecting.await.unwrap();
-    connection.recv_greeting().await.unwrap();
-    drop(disk);
-    let digest = tree_of(0, &block).1;
-    assert_eq!(read_verified(&mut connection, key(1), &digest, 0, 100).await.unwrap(), block);
+        let net = if is_tls { certify(&node) } else { Arc::new(RealNet) };
+        let connecting = BlockConnection::connect(&*net, &address, CLUSTER, Deadlines::default());
+        let mut connection = connecting.await.unwrap();
+        connection.recv_greeting().await.unwrap();
+        drop(disk);
+        let digest = tree_of(0, &block).1;
+        let read = read_verified(&mut connection, key(1), &digest, 0, 100).await;
+        if is_tls {
+            assert!(format!("{read:?}").contains("the request has no block token"), "{read:?}");
+        } else {
+            assert_eq!(read.unwrap(), block);
+        }
+    }
 }
 
 async fn assert_busy(connection: &mut BlockConnection) {
@@ -92,8 +111,8 @@ async fn connected() -> (TestNode, BlockConnection) {
     let limit = |config: &mut DatanodeConfig| config.client_timeout = short(TIMEOUT);
     let node = TestNode::over(1, Seams::system(), ADDRESS.to_owned(), limit);
     let admitted = ConnectionLimit::new(1).admit().await;
-    node.tasks
-        .spawn("block stream", start(Arc::clone(&node.node), CLUSTER, incoming, admitted, false));
+    let serving = start(Arc::clone(&node.node), CLUSTER, Greeted::Plain(incoming), admitted);
+    node.tasks.spawn("block stream", serving);
     (node, client)
 }
 

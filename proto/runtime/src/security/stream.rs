@@ -54,6 +54,10 @@ impl ByteStream for TlsStream {
     fn into_halves(self: Box<Self>) -> (BoxReadHalf, BoxWriteHalf) {
         split_with_lock(*self)
     }
+
+    fn rebind(&mut self) -> io::Result<()> {
+        self.0.get_mut().0.get_mut().rebind()
+    }
 }
 
 impl AsyncRead for TlsStream {
