@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_runtime::access::Access;
 use doldam_runtime::descriptors::{self, Budget};
 use doldam_runtime::net::{BoxFuture, Listener};
@@ -279,7 +280,7 @@ async fn open_all(
     }
     let security =
         Security::open(config, seams, store.disks.all()).map_err(DatanodeError::Identity)?;
-    if security.identity.is_all_encrypted() {
+    if security.identity.encryption() != Stage::Optional {
         store.disks.all().for_each(|volume| volume.encryption.require());
     }
     Ok((store, identity, security))

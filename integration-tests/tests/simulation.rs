@@ -68,8 +68,11 @@ fn fresh_seeds_keep_every_promise() {
         let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         for number in numbers.take_while(|number| *number < count) {
             let (seed, mixed) = (SystemRandom.next_u64() >> 16, number % 2 == 1);
-            println!("seed {seed}{}", if mixed { " --mixed" } else { "" });
-            assert_keeps_promises(&run(Options { mixed, ..Options::new(seed) }));
+            let encrypted = number % 10 == 9;
+            let flags = if encrypted { " --secured --encrypted" } else { "" };
+            println!("seed {seed}{}{flags}", if mixed { " --mixed" } else { "" });
+            let options = Options { mixed, secured: encrypted, encrypted, ..Options::new(seed) };
+            assert_keeps_promises(&run(options));
         }
     };
     std::thread::scope(|scope| {

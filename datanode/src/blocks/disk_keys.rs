@@ -132,7 +132,7 @@ impl DiskKeys {
         // The next start would otherwise find the directory locked.
         if matches!(file.is_wrapped_by(machine), Err(MachineKeyError::Missing(_))) {
             machine.prepare()?;
-            warn!(?machine, "the machine key was missing, so a new one replaces it");
+            warn!(?machine, "the machine key was missing, and has been written again");
         }
         let due = self.granted().map(|it| it.rotation).filter(|it| *it > file.message().rotation);
         if let Some(rotation) = due {

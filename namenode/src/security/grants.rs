@@ -134,7 +134,7 @@ impl Security {
                 grant.disk_keys =
                     Some(self.disk_keys.grant(self, driver, &record, node, report).await?);
             }
-            (ServerRole::Datanode, None) if grant.encryption() == Stage::Complete => {
+            (ServerRole::Datanode, None) if grant.encryption() != Stage::Optional => {
                 return Err(invalid(
                     "datanode",
                     "the cluster requires encryption, which its release lacks",

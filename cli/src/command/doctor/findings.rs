@@ -105,8 +105,13 @@ pub(super) fn of_cluster(
     speed(&nodes, &mut found);
     let mut usable = status.report_without_history();
     // A plain directory that takes no new replicas reports no free space.
-    let excluded = status.disks.iter().filter(|disk| disk.encryption == DiskEncryption::Excluded);
-    usable.datanodes.retain(|it| excluded.clone().all(|disk| disk.node != it.node.id));
+    for disk in status.disks.iter().filter(|disk| disk.encryption == DiskEncryption::Excluded) {
+        for node in usable.datanodes.iter_mut().filter(|it| it.node.id == disk.node) {
+            node.volumes.retain(|volume| volume.path != disk.path);
+            node.capacity = node.volumes.iter().map(|volume| volume.capacity).sum();
+            node.available = node.volumes.iter().map(|volume| volume.available).sum();
+        }
+    }
     room(&usable, &mut found);
     let serving = nodes.iter().filter(|(node, _)| node.mode == NodeMode::InService);
     found.extend(super::racks::check(

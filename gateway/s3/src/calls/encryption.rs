@@ -5,6 +5,7 @@
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::Response;
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_runtime::http::Transport;
 
 use super::{Call, Reply, empty, set};
@@ -27,7 +28,7 @@ pub(super) struct Encryption {
 impl Encryption {
     pub(super) fn of(call: &Call<'_>) -> Self {
         let identity = call.parts.extensions.get::<Transport>().and_then(|it| it.identity.as_ref());
-        Self { is_complete: identity.is_some_and(|it| it.is_all_encrypted()) }
+        Self { is_complete: identity.is_some_and(|it| it.encryption() == Stage::Complete) }
     }
 
     /// Refuses a request whose header asks for encryption that the cluster lacks.

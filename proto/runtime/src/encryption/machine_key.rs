@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use doldam_proto::security::Secret;
+use parking_lot::Mutex;
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
@@ -69,6 +70,8 @@ pub struct MachineKey {
     /// The key file, or the program.
     path: PathBuf,
     is_command: bool,
+    /// The keys that the file had when it last had any.
+    last_read: Arc<Mutex<Vec<Secret>>>,
     disk: Arc<dyn Disk>,
     random: Arc<dyn Random>,
 }
@@ -79,6 +82,7 @@ impl MachineKey {
         Some(Self {
             path: command.or(file)?.to_owned(),
             is_command: command.is_some(),
+            last_read: Arc::default(),
             disk: Arc::clone(&seams.disk),
             random: Arc::clone(&seams.random),
         })
@@ -89,7 +93,8 @@ impl MachineKey {
         HEX.encode(&new_secret(random).0) + "\n"
     }
 
-    /// Creates the key file unless it has a key. For a command, checks that it works.
+    /// Creates the key file unless it has a key. A file that has disappeared gets its keys back, so that saved copies
+    /// of it stay valid. For a command, checks that it works.
     ///
     /// # Errors
     /// Fails if the file is damaged or cannot be created, or the command fails.
@@ -185,7 +190,12 @@ impl MachineKey {
         let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
         let lines = text.lines().map(str::trim).zip(1..).filter(|(text, _)| !text.is_empty());
         let damaged = |line| MachineKeyError::Damaged { path: self.path.clone(), line };
-        lines.map(|(text, line)| parse(text.as_bytes()).ok_or_else(|| damaged(line))).collect()
+        let keys = lines.map(|(text, line)| parse(text.as_bytes()).ok_or_else(|| damaged(line)));
+        let keys = keys.collect::<Result<Vec<_>, _>>()?;
+        if !keys.is_empty() {
+            self.last_read.lock().clone_from(&keys);
+        }
+        Ok(keys)
     }
 
     /// Puts a new key before those in the file if `is_due` for them. Several datanodes may share the file.
@@ -203,11 +213,11 @@ impl MachineKey {
                 cause
             })
         })?;
-        let former = self.read()?;
-        if !is_due(&former) {
+        if !is_due(&self.read()?) {
             return Ok(());
         }
-        let mut text = Self::generate(&*self.random);
+        let former = self.last_read.lock().clone();
+        let mut text = if is_due(&former) { Self::generate(&*self.random) } else { String::new() };
         text.extend(former.iter().map(|key| HEX.encode(&key.0) + "\n"));
         write_private_file(&*self.disk, &path, text.as_bytes()).map_err(self.file_error("write"))
     }

@@ -95,9 +95,9 @@ impl Identity {
         self.required.load(Ordering::Acquire)
     }
 
-    /// Returns whether the cluster stores every replica encrypted, as of the last grant.
-    pub fn is_all_encrypted(&self) -> bool {
-        self.record.lock().all_encrypted
+    /// Returns the cluster's stage of encryption at rest, as of the last grant.
+    pub fn encryption(&self) -> Stage {
+        self.record.lock().encryption()
     }
 
     /// Returns the server's current certificate, if it has one.
@@ -173,7 +173,7 @@ impl Identity {
             record.certificate = grant.certificate.clone().or(record.certificate.take());
             record.roots.clone_from(&grant.roots);
             record.required |= grant.required;
-            record.all_encrypted = grant.encryption() == Stage::Complete;
+            record.encryption = grant.encryption;
             if let Some(token) = token {
                 record.join_token_hash = token.secret.hash().as_bytes().to_vec().into();
             }

@@ -1,5 +1,6 @@
 //! Follows the manual to encrypt a cluster that is in use.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use doldam_client::security::Encryption;
@@ -8,7 +9,10 @@ use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_namenode::backup::recovery_keys;
+use doldam_proto::security::ServerRole;
+use doldam_runtime::Seams;
 use doldam_runtime::disk::RealDisk;
+use doldam_runtime::security::{Enrollment, Identity, ServerDescription};
 use tokio::task::JoinSet;
 
 use super::super::{assert_contains, launch, wait_for_log};
@@ -111,6 +115,7 @@ async fn convert(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_cluster_is_converted_under_load_without_a_failed_request() {
     static IS_DONE: AtomicBool = AtomicBool::new(false);
     let mut cluster = start(Layout::new(DATANODES).secure().tolerating_stalls(), 2).await;
@@ -204,4 +209,22 @@ async fn encryption_is_not_required_or_reported_while_a_plain_datanode_may_have_
     cluster.namenode.restart();
     let status = cluster.client().await.security_status().await.unwrap();
     assert_eq!(status.encryption, Encryption::Required);
+    assert_contains(&refusal_of_an_old_datanode(&cluster).await, "which its release lacks");
+}
+
+/// Enrolls a datanode that reports no disk keys, like that of release 0.1.2, and returns why it gets no block keys.
+async fn refusal_of_an_old_datanode(cluster: &Cluster) -> String {
+    let seams = Seams::system();
+    let identity = Arc::new(Identity::open(seams.disk, &[cluster.folder().to_owned()]).unwrap());
+    let description = ServerDescription {
+        role: ServerRole::Datanode,
+        address: "old:8030".to_owned(),
+        node_uuid: vec![7_u8; 16].into(),
+        host_names: Vec::new(),
+    };
+    let mut old =
+        Enrollment::new(identity, seams.net, description, &[cluster.address().to_owned()]);
+    let token = cluster.join_token("datanode").parse().unwrap();
+    Box::pin(old.refresh(Some(&token))).await.unwrap();
+    Box::pin(old.refresh(None)).await.unwrap_err().to_string()
 }

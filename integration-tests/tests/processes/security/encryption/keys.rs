@@ -125,17 +125,12 @@ async fn revoke_and_expect_refusal(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_running_datanode_replaces_a_deleted_machine_key() {
+async fn a_running_datanode_writes_a_deleted_machine_key_again() {
     let mut cluster = filled(1).await;
-    let key_files =
-        || ["KEY", "KEY.copy"].map(|name| fs::read(cluster.datanodes[0].dir.join(name)).unwrap());
-    let [before, _] = key_files();
+    let saved = fs::read(cluster.machine_key(0)).unwrap();
     fs::remove_file(cluster.machine_key(0)).unwrap();
-    let is_wrapped_again = async || {
-        let [first, second] = key_files();
-        (first != before && first == second).then_some(())
-    };
-    cluster.until("the new key wraps the directory's", is_wrapped_again).await;
+    let written = cluster.until("the key is back", async || fs::read(cluster.machine_key(0)).ok());
+    assert_eq!(written.await, saved, "a saved copy would no longer unlock the disks");
     let server = &mut cluster.datanodes[0].server;
     server.kill();
     server.command().env_remove("DOLDAM_JOIN_TOKEN");

@@ -163,7 +163,11 @@ impl DiskAdmin {
         let (Some(node), mut former) = read.await? else { return Ok(()) };
         former.retain(|it| it.role() == ServerRole::Datanode && it.node_id == node.0);
         if request.unless_revoked && !former.is_empty() && former.iter().all(|it| it.revoked) {
-            return Err(refuse("data directory", format!("its datanode {node} was revoked")));
+            let why = format!(
+                "its datanode {node} was revoked; to readmit it, restart it with a new join token and without \
+                 --wait-for-join-token"
+            );
+            return Err(refuse("data directory", why));
         }
         let key_id = authority::key_id(&request.public_key);
         if request.locked.is_some() && former.iter().any(|it| !it.revoked && it.key_id != key_id) {
