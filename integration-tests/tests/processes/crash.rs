@@ -18,6 +18,7 @@ use doldam_integration_tests::cluster::midway::{self, Midway};
 use doldam_integration_tests::cluster::{Cluster, Datanode, is_fully_replicated, live};
 use futures::{StreamExt, TryStreamExt};
 use tokio::io::AsyncWriteExt;
+use tokio::sync::watch;
 
 const MIB: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4 * MIB;
@@ -121,7 +122,7 @@ async fn client_with_timeout(cluster: &Cluster, timeout: Duration) -> Client {
 }
 
 /// Creates a file, renames it, and creates a marker directory. Each step would fail if a retry applied it twice.
-async fn create_one(client: &Client, index: usize, done: &AtomicU64) -> String {
+async fn create_one(client: &Client, index: usize, done: &watch::Sender<u64>) -> String {
     let (first, last) = (format!("/creates/{index}.new"), format!("/creates/{index}"));
     let mut file = client.create(&first).replication(2).block_bytes(65536).open().await.unwrap();
     if index.is_multiple_of(10) {
@@ -130,7 +131,7 @@ async fn create_one(client: &Client, index: usize, done: &AtomicU64) -> String {
     file.close().await.unwrap();
     client.rename(&first, &last, false).await.unwrap();
     assert!(client.mkdir(format!("/creates/{index}.dir"), false).await.unwrap());
-    done.fetch_add(1, Ordering::Relaxed);
+    done.send_modify(|done| *done += 1);
     last
 }
 
@@ -141,16 +142,14 @@ async fn a_namenode_killed_amid_a_thousand_creates_forgets_none_and_repeats_none
     let client = client_with_timeout(&cluster, Duration::from_mins(1)).await;
     client.mkdir("/creates", false).await.unwrap();
 
-    let done = AtomicU64::new(0);
+    let (done, mut progress) = watch::channel(0);
     let creates = futures::stream::iter(0..FILES)
         .map(|index| create_one(&client, index, &done))
         .buffer_unordered(32)
         .collect::<BTreeSet<String>>();
     let kills = async {
         for at in [250, 500, 750] {
-            while done.load(Ordering::Relaxed) < at {
-                tokio::task::yield_now().await;
-            }
+            progress.wait_for(|done| *done >= at).await.unwrap();
             cluster.namenode.kill();
             cluster.namenode.restart();
         }

@@ -13,6 +13,7 @@ use doldam_integration_tests::cluster::midway::{Midway, put_options};
 use doldam_integration_tests::cluster::mount::Disk;
 use doldam_integration_tests::cluster::{Cluster, sandbox};
 use doldam_integration_tests::oracle::Content;
+use doldam_integration_tests::test_size;
 use doldam_integration_tests::workload::read;
 use futures::StreamExt;
 use tempfile::TempDir;
@@ -235,7 +236,7 @@ fn history_gives_way_so_that_no_write_fails() {
         let dirs = disks.iter().map(|disk| vec![disk.path().join("data")]).collect();
         let cluster = Cluster::start_as(Layout::new(3).datanode_dirs(dirs).lasting_history()).await;
         let client = cluster.client().await;
-        let count = 10 * DISK_BYTES / FILE_BYTES as u64;
+        let count = test_size(3, 10) * DISK_BYTES / FILE_BYTES as u64;
         for index in 0..count {
             put(&client, index).await.unwrap();
             client.delete(path(index), false).await.unwrap();

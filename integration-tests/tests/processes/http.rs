@@ -202,6 +202,7 @@ async fn a_conditional_delete_does_not_remove_a_replaced_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn monitoring_requests_are_served_however_many_clients_request_files() {
     let cluster = Cluster::start(1).await;
     let server = Server::start(&cluster).await;
@@ -227,6 +228,7 @@ async fn monitoring_requests_are_served_however_many_clients_request_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_long_directory_comes_in_pages_each_name_once() {
     const NAMES: usize = 2500;
     let cluster = Cluster::start(1).await;

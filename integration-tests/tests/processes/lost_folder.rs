@@ -121,11 +121,13 @@ async fn lose_a_disk(lose: impl FnOnce(&Disk)) {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_disk_that_returns_errors_is_replaced_by_copies_elsewhere() {
     sandbox::run(sandbox::DISKS, || lose_a_disk(Disk::cut_power));
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_disk_that_is_pulled_out_is_replaced_by_copies_elsewhere() {
     sandbox::run(sandbox::DISKS, || lose_a_disk(Disk::pull_out));
 }

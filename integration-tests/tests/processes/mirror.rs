@@ -137,6 +137,7 @@ async fn sites(layout: fn() -> Layout) -> (Site, Site) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn only_differences_are_copied_and_every_attribute_is_kept() {
     let (a, b) = sites(|| Layout::new(1)).await;
     for (path, length) in
@@ -221,6 +222,7 @@ async fn of_random_writes_only_the_changed_groups_are_copied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn secured_sites_switch_over_after_a_disaster_and_back() {
     let (mut a, b) = sites(|| Layout::new(1).secure()).await;
     a.write("/d/tables/t", 400_000).await;
@@ -307,6 +309,7 @@ async fn a_roll_back_closes_the_file_that_a_killed_mirror_was_appending_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_continuous_mirror_survives_failovers_and_exports_its_lag() {
     let (mut a, mut b) = sites(|| Layout::new(1).namenodes(3)).await;
     let leaders =

@@ -131,6 +131,7 @@ async fn cut_again_and_again(options: &'static str) {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_power_cut_loses_nothing_that_was_acknowledged() {
     sandbox::run(sandbox::DISKS, || cut_again_and_again("defaults"));
 }

@@ -32,6 +32,7 @@ async fn copy_all(client: &Client, target: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn copies_keep_their_modes_and_replicas_and_survive_a_dead_datanode() {
     let mut cluster = Box::pin(Cluster::start_as(Layout::new(4).secure())).await;
     let client = cluster.client().await;

@@ -37,6 +37,7 @@ fn tree(root: &Path) -> BTreeMap<String, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn many_files_go_in_and_out_identical() {
     let cluster = Cluster::start(3).await;
     let (source, target) = (cluster.folder().join("source"), cluster.folder().join("target"));

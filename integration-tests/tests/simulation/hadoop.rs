@@ -29,6 +29,14 @@ fn with_hadoop(seed: u64, namenodes: usize) -> Options {
 }
 
 #[test]
+fn hadoop_clients_keep_every_promise() {
+    let run = run(with_hadoop(SEEDS.start, 1));
+    assert_keeps_promises(&run);
+    assert!(!run.hadoop.is_empty());
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn hadoop_clients_take_every_recovery_path_and_no_promise_is_broken() {
     let mut missing = BTreeSet::from(PATHS);
     for seed in SEEDS {

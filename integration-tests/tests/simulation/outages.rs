@@ -31,6 +31,7 @@ fn directed(seed: u64, outage: Outage) -> Options {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn reports_are_true_in_each_outage_with_tiny_limits() {
     for (seed, outage) in (1..).zip(Outage::ALL) {
         println!("{outage:?}");
@@ -42,11 +43,13 @@ fn reports_are_true_in_each_outage_with_tiny_limits() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_slow_datanode_is_reported_and_avoided_until_it_recovers() {
     assert_needs_no_operator(Outage::SlowLink);
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_reboot_copies_only_last_replicas() {
     assert_needs_no_operator(Outage::Reboot);
 }

@@ -14,6 +14,7 @@ fn directed(seed: u64, namenodes: usize, pattern: Pattern) -> Options {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_partitioned_leader_hands_over_and_an_old_image_serves_no_client() {
     for pattern in [Pattern::CutOffDatanodes, Pattern::OldImage] {
         assert_keeps_promises(&run(Options { skips_recovery: true, ..directed(1, 3, pattern) }));

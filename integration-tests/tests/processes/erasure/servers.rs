@@ -128,7 +128,7 @@ async fn the_stripes_of_all_fixtures_open_and_decode() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_backups_of_all_fixtures_restore_their_stripes() {
-    for fixture in Fixture::all("stripes") {
+    for fixture in Fixture::sample("stripes") {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
         let content = stored(STORED[1].1, STORED[1].2);

@@ -11,6 +11,7 @@ use super::{ALL, Files, hand_over, recover};
 use crate::compatibility::data::{Expectations, verify};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn the_first_release_grows_to_three_members_and_loses_its_original_namenode() {
     let (fixture, directory) = (Fixture::new("c489dad", "killed"), tempfile::tempdir().unwrap());
     let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
@@ -36,7 +37,7 @@ async fn the_first_release_grows_to_three_members_and_loses_its_original_namenod
 fn groups_of_all_releases_open_and_each_member_has_every_file() {
     sandbox::run(sandbox::NETWORK, || async {
         let mut network = Network::with_namenodes(ALL.len(), 3);
-        for fixture in Fixture::all("group") {
+        for fixture in Fixture::sample("group") {
             let directory = tempfile::tempdir().unwrap();
             println!("opening {}", fixture.archive.display());
             let layout = fixture.unpack(directory.path()).network(network).namenodes(ALL.len());

@@ -12,6 +12,7 @@ use super::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn handovers_and_a_rolling_restart_fail_no_operation() {
     let mut cluster = Cluster::start_as(layout(3).settings(STABLE_LEADER)).await;
     let (before, writers) = (members(&cluster), Writers::start(&cluster).await);
@@ -39,6 +40,7 @@ async fn handovers_and_a_rolling_restart_fail_no_operation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn every_member_is_replaced_under_load() {
     let mut cluster = Cluster::start_as(layout(3)).await;
     let (before, writers) = (members(&cluster), Writers::start(&cluster).await);

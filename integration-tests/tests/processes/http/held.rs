@@ -14,6 +14,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 const BLOCKS: usize = 300;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn downloads_survive_the_loss_of_their_files_and_of_a_datanode() {
     let port = ReservedPort::take();
     let address = format!("127.0.0.1:{}", port.number());

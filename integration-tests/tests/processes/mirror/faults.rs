@@ -165,6 +165,7 @@ fn switching_back_restores_the_flushed_bytes_that_the_first_site_lost() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/full long` runs it"]
 fn a_full_target_keeps_its_snapshot_and_recovers_with_a_lower_keep() {
     sandbox::run(sandbox::DISKS, || async {
         let directory = tempfile::tempdir().unwrap();

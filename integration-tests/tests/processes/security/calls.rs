@@ -130,6 +130,7 @@ fn allowed(caller: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn no_key_from_kerberos_administers_the_cluster_or_outlasts_its_denial() {
     let (cluster, _keytab) = start_kerberized(0, "").await;
     let tls = client_net(&cluster.own_credentials().unwrap());

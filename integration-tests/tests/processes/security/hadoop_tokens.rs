@@ -73,6 +73,7 @@ fn path(path: &str) -> wire::PathRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn a_stream_outlives_its_block_tokens_the_keys_and_the_leader() {
     let layout = Layout::new(3).namenodes(3).secure().settings("block_token_lifetime = \"2s\"");
     let mut cluster = Cluster::start_as(layout).await;

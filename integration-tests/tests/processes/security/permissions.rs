@@ -1,7 +1,8 @@
 //! Tries every call of every protocol as the owner, a group member, another user and a superuser. The expected results
 //! come from the namenode's table of permissions. A call without a row fails the test.
 //!
-//! The users have access keys. Each kind of Kerberos login repeats the calls with one pair of modes.
+//! The users have access keys. Each kind of Kerberos login repeats a third of the calls with one pair of modes, or
+//! all of them in a full-size run.
 
 mod hadoop;
 mod http;
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use doldam_client::{Client, ClientError, Credentials, ErrorKind, Permissions, XattrMode};
 use doldam_integration_tests::cluster::Cluster;
+use doldam_integration_tests::test_size;
 use doldam_namenode::engine::namespace::access::{Need, Operation, Protocol};
 use futures::{StreamExt, stream};
 
@@ -204,7 +206,11 @@ async fn check(
         }
     };
     let cases = rows.iter().flat_map(|row| MODES.map(|modes| (*row, 0, modes)));
-    let with_kerberos =
-        rows.iter().flat_map(|row| (1..LOGINS.len()).map(|login| (*row, login, MODES[login - 1])));
+    let kerberos_cases = |(index, row): (usize, &Row)| {
+        let (row, all) = (*row, 1..LOGINS.len());
+        let in_turn = 1 + index % all.len();
+        test_size(in_turn..in_turn + 1, all).map(move |login| (row, login, MODES[login - 1]))
+    };
+    let with_kerberos = rows.iter().enumerate().flat_map(kerberos_cases);
     stream::iter(cases.chain(with_kerberos)).for_each_concurrent(16, check_row).await;
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::disk_fault::files_below;
+use doldam_integration_tests::test_size;
 
 use super::kerberos_http::{negotiate, start_kerberized};
 use super::{add_user, bearer, curl, invalid_keys, project, source, start, start_gateway};
@@ -115,6 +116,7 @@ async fn every_route_admits_exactly_the_callers_of_its_rule() {
     let admin = cluster.own_credentials().unwrap().key.expose();
     let mut invalid = invalid_keys(&cluster, &foreign).await;
     invalid.push(("join token", cluster.join_token("gateway")));
+    let mut invalid_in_turn = invalid.iter().cycle();
     let (_gateway, gateway_address) = start_gateway(&cluster, "gateway", &[]).await;
 
     for server in [cluster.namenodes[0].http.as_ref().unwrap(), &gateway_address] {
@@ -137,7 +139,8 @@ async fn every_route_admits_exactly_the_callers_of_its_rule() {
                 check("nobody", "https", None, is_open);
                 check("nobody", "http", None, is_plain);
                 check("superuser", "http", Some(&admin), is_plain);
-                for (caller, key) in &invalid {
+                // Unless the run has its full size, the routes take turns with the invalid keys.
+                for (caller, key) in invalid_in_turn.by_ref().take(test_size(1, invalid.len())) {
                     check(caller, "https", Some(key), is_open);
                 }
             }

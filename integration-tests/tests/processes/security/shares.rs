@@ -58,6 +58,7 @@ async fn unfinished_requests_use_only_their_users_share_and_end_when_it_is_disab
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `.ci/full long` runs it"]
 async fn stalled_uploads_use_only_their_users_share_and_end_when_it_is_disabled() {
     descriptors::raise_limit().unwrap();
     let cluster = start(1, "").await;
