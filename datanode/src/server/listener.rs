@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use doldam_hadoop::transfer;
 use doldam_proto::frame::{codec, handshake};
 use doldam_proto::id::ClusterId;
+use doldam_runtime::access::Mode;
 use doldam_runtime::admission::{Admitted, ConnectionLimit};
 use doldam_runtime::connection::BlockConnection;
 use doldam_runtime::net::{BoxStream, Incoming, Listener};
@@ -32,9 +33,8 @@ use crate::node::Node;
 
 /// The pause after `accept` fails, for example for lack of file descriptors. An immediate retry would fail again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long to wait for a peer's first byte before sending the handshake greeting anyway. The greeting is delayed
-/// because it would confuse a Hadoop client. The delay is short, because a silent peer counts against the limit on
-/// connections.
+/// How long an open cluster waits for a peer's first byte before sending the greeting anyway. The greeting would
+/// confuse a Hadoop client. It would also end the TLS handshake of a busy client, so a secured cluster waits longer.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
@@ -121,7 +121,13 @@ async fn receive(
     mut incoming: Box<dyn Incoming>,
     admitted: &Admitted,
 ) -> Option<Arrival> {
-    let first = timeout(FIRST_BYTE_TIMEOUT, incoming.first_byte()).await.ok().flatten();
+    let is_open = node.security.mode() == Mode::Open;
+    let limit = if is_open { FIRST_BYTE_TIMEOUT } else { HANDSHAKE_TIMEOUT };
+    let first = tokio::select! {
+        biased;
+        first = timeout(limit, incoming.first_byte()) => first.ok().flatten(),
+        () = admitted.evicted() => None,
+    };
     if first.is_some_and(transfer::starts_with) {
         return Some(Arrival::Hadoop(incoming));
     }

@@ -7,7 +7,7 @@ use doldam_proto::wire;
 use doldam_runtime::Seams;
 use doldam_runtime::connection::Deadlines;
 use doldam_runtime::net::memory::MemoryNet;
-use doldam_runtime::net::{Net, RealNet};
+use doldam_runtime::net::{BoxFuture, Net, RealNet};
 use doldam_runtime::security::Tls;
 
 use super::*;
@@ -23,12 +23,12 @@ const MIB: usize = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Gives `node` a certificate, and returns a network that trusts it.
-fn certify(node: &TestNode) -> Arc<dyn Net> {
+fn certify(node: &TestNode, plain: impl Net) -> Arc<dyn Net> {
     let own = rcgen::generate_simple_self_signed([role_name(CLUSTER, ServerRole::Datanode)]);
     let own = own.unwrap();
     let (chain, key) = ([own.cert.der().to_vec().into()], own.signing_key.serialize_der());
     node.node.security.identity.tls().install(CLUSTER, &chain, &chain, &key).unwrap();
-    Tls::for_client(CLUSTER, &chain).unwrap().secure(Arc::new(RealNet))
+    Tls::for_client(CLUSTER, &chain).unwrap().secure(Arc::new(plain))
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn the_handshake_completes_while_the_serving_thread_is_blocked_on_disk() {
         runtimes.spawn_on_next("a write", move || async move { assert!(waiting.recv().is_err()) });
         node.tasks.spawn_critical("listener", listen(Arc::clone(&node.node), listener, runtimes));
 
-        let net = if is_tls { certify(&node) } else { Arc::new(RealNet) };
+        let net = if is_tls { certify(&node, RealNet) } else { Arc::new(RealNet) };
         let connecting = BlockConnection::connect(&*net, &address, CLUSTER, Deadlines::default());
         let mut connection = connecting.await.unwrap();
         connection.recv_greeting().await.unwrap();
@@ -57,6 +57,33 @@ async fn the_handshake_completes_while_the_serving_thread_is_blocked_on_disk() {
             assert_eq!(read.unwrap(), block);
         }
     }
+}
+
+/// The network of a client that is too busy to send anything soon after it has connected.
+struct BusyClient;
+
+impl Net for BusyClient {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(async move {
+            let stream = RealNet.connect(address).await;
+            tokio::time::sleep(FIRST_BYTE_TIMEOUT * 3 / 2).await;
+            stream
+        })
+    }
+
+    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        RealNet.bind(address)
+    }
+}
+
+#[tokio::test]
+async fn a_secured_datanode_waits_for_a_late_tls_handshake() {
+    let secured = |config: &mut DatanodeConfig| config.join_token_file = Some("token".into());
+    let node = TestNode::start_with(1, secured).await;
+    let (net, address) = (certify(&node, BusyClient), node.address().address);
+    let deadlines = Deadlines { connect: LONG, ..Deadlines::default() };
+    let connected = BlockConnection::connect(&*net, &address, CLUSTER, deadlines).await;
+    connected.unwrap().recv_greeting().await.unwrap();
 }
 
 async fn assert_busy(connection: &mut BlockConnection) {
