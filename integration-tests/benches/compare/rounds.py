@@ -85,7 +85,13 @@ class Rounds:
     @contextmanager
     def deleting(self, clusters: Sequence[System], stored_bytes: int) -> Iterator[None]:
         """Afterwards, waits until the data servers of each cluster have freed `stored_bytes`."""
-        limits = [machine.disk_bytes(it.data_folders()) - (1 - TOLERANCE) * stored_bytes for it in clusters]
+        limits = []
+        for cluster in clusters:
+            used = machine.disk_bytes(cluster.data_folders())
+            # HDFS skips a busy datanode, and adds the missing replicas only later.
+            if used < (1 - TOLERANCE) * stored_bytes:
+                print(f"{cluster.name} has stored only {used / stored_bytes:.0%} of the replicas", file=sys.stderr)
+            limits.append(max(used - (1 - TOLERANCE) * stored_bytes, TOLERANCE * stored_bytes))
         yield
         for cluster, limit in zip(clusters, limits, strict=True):
             is_freed = partial(_uses_less, cluster, limit)
