@@ -59,16 +59,12 @@ async fn the_handshake_completes_while_the_serving_thread_is_blocked_on_disk() {
     }
 }
 
-/// The network of a client that is too busy to send anything soon after it has connected.
-struct BusyClient;
+/// A network with one connection that is already open.
+struct Connected(parking_lot::Mutex<Option<BoxStream>>);
 
-impl Net for BusyClient {
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
-        Box::pin(async move {
-            let stream = RealNet.connect(address).await;
-            tokio::time::sleep(FIRST_BYTE_TIMEOUT * 3 / 2).await;
-            stream
-        })
+impl Net for Connected {
+    fn connect<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(async { Ok(self.0.lock().take().unwrap()) })
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
@@ -76,13 +72,19 @@ impl Net for BusyClient {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_secured_datanode_waits_for_a_late_tls_handshake() {
     let secured = |config: &mut DatanodeConfig| config.join_token_file = Some("token".into());
     let node = TestNode::start_with(1, secured).await;
-    let (net, address) = (certify(&node, BusyClient), node.address().address);
-    let deadlines = Deadlines { connect: LONG, ..Deadlines::default() };
-    let connected = BlockConnection::connect(&*net, &address, CLUSTER, deadlines).await;
+    let address = node.address().address;
+    let stream = RealNet.connect(&address).await.unwrap();
+    // One long step could pass before the datanode has accepted the connection.
+    for _ in 0..30 {
+        tokio::time::sleep(FIRST_BYTE_TIMEOUT / 20).await;
+    }
+    tokio::time::resume();
+    let net = certify(&node, Connected(Some(stream).into()));
+    let connected = BlockConnection::connect(&*net, &address, CLUSTER, Deadlines::default()).await;
     connected.unwrap().recv_greeting().await.unwrap();
 }
 
