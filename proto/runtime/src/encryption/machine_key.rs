@@ -213,10 +213,11 @@ impl MachineKey {
                 cause
             })
         })?;
-        if !is_due(&self.read()?) {
+        let stored = self.read()?;
+        if !is_due(&stored) {
             return Ok(());
         }
-        let former = self.last_read.lock().clone();
+        let former = if stored.is_empty() { self.last_read.lock().clone() } else { stored };
         let mut text = if is_due(&former) { Self::generate(&*self.random) } else { String::new() };
         text.extend(former.iter().map(|key| HEX.encode(&key.0) + "\n"));
         write_private_file(&*self.disk, &path, text.as_bytes()).map_err(self.file_error("write"))
