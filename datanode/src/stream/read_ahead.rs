@@ -1,8 +1,8 @@
 //! Reads a range of a replica frame by frame, without making the thread that serves sockets wait for the disk.
 //!
-//! A frame that is in the page cache is copied inline. After a miss, a *job* on a blocking thread reads the next
-//! frames while the previous ones are sent. A job that fills the cache also asks the kernel to prefetch the
-//! frames after its own.
+//! A frame that is in the page cache is copied inline. After a miss, each of the next frames is read by a *job* on a
+//! blocking thread, so the disk works while earlier frames are decrypted and sent. A job that fills the cache also asks
+//! the kernel to prefetch the frames after its own.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,8 +21,8 @@ use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::node::Node;
 use crate::slots::Slot;
 
-/// Maximum number of frames that one background read job reads. A stream holds the frames of two jobs.
-const JOB_FRAMES_MAX: usize = 2;
+/// Maximum number of frames that a stream holds, including the one that is being sent.
+const FRAMES_MAX: usize = 4;
 /// How many bytes the kernel is asked to prefetch beyond the frames being read.
 const PREFETCH_BYTES: u64 = 8 << 20;
 /// The largest block for which reading the first frame through the page cache is a noticeable cost.
@@ -70,9 +70,8 @@ pub(crate) struct ReadAhead<'a> {
     prefetched: u64,
     /// The buffer of the most recently returned frame.
     buffer: FrameBuffer,
-    /// Frames that the last background read has finished, and that have not been returned yet.
-    ready: VecDeque<Frame>,
-    job: Option<BoxFuture<'static, Result<VecDeque<Frame>, JoinError>>>,
+    /// The jobs whose frames have not been returned yet, in the order of their offsets.
+    jobs: VecDeque<BoxFuture<'static, Result<Frame, JoinError>>>,
     /// One memory slot for each buffered frame after the first.
     slots: Vec<[Slot<'a>; 2]>,
 }
@@ -86,22 +85,17 @@ impl<'a> ReadAhead<'a> {
         frame_bytes: u64,
         caching: Caching,
     ) -> Self {
-        let buffer = FrameBuffer::default();
-        let ready = VecDeque::new();
-        let slots = Vec::new();
-        let unread = range;
         let mut this = Self {
             node,
             readable,
             caching,
             frame_bytes,
             cached_frame_bytes: usize::MAX,
-            unread,
+            unread: range,
             prefetched: 0,
-            buffer,
-            ready,
-            job: None,
-            slots,
+            buffer: FrameBuffer::default(),
+            jobs: VecDeque::new(),
+            slots: Vec::new(),
         };
         if caching == Caching::IfRepeated && this.continues_scan() && !this.is_end_cached() {
             this.caching = this.choose_caching(true);
@@ -149,7 +143,7 @@ impl<'a> ReadAhead<'a> {
     }
 
     async fn read(&mut self) -> io::Result<Range<usize>> {
-        if self.ready.is_empty() && self.job.is_none() {
+        if self.jobs.is_empty() {
             if self.caching != Caching::Direct {
                 let frame =
                     self.buffer.aligned(self.next_frame_bytes().min(self.cached_frame_bytes), 0);
@@ -162,19 +156,18 @@ impl<'a> ReadAhead<'a> {
             self.buffer = FrameBuffer::default();
             // The frame was not in the page cache, but that attempt has started loading it. So read this frame through
             // the cache, even if later ones bypass it.
-            self.start_job(1);
+            self.start_job();
             if matches!(self.caching, Caching::IfRepeated | Caching::IfShort) {
                 let left = self.unread.end - self.unread.start;
                 self.caching = self.choose_caching(left > self.node.config.direct_io_after.0);
             }
         }
-        if let Some(job) = self.job.take_if(|_| self.ready.is_empty()) {
-            self.buffer = FrameBuffer::default();
-            self.ready = job.await.map_err(io::Error::other)?;
-            let count = self.frames_to_read_ahead();
-            self.start_job(count);
+        self.buffer = FrameBuffer::default();
+        while !self.unread.is_empty() && self.make_room_for_job() {
+            self.start_job();
         }
-        let Some((buffer, frame)) = self.ready.pop_front() else { return Ok(0..0) };
+        let Some(job) = self.jobs.pop_front() else { return Ok(0..0) };
+        let (buffer, frame) = job.await.map_err(io::Error::other)?;
         self.buffer = buffer;
         frame
     }
@@ -227,47 +220,38 @@ impl<'a> ReadAhead<'a> {
         }
     }
 
-    /// Acquires memory slots for the next background read, and returns how many frames it may read.
-    fn frames_to_read_ahead(&mut self) -> usize {
-        let left = (self.unread.end - self.unread.start).div_ceil(self.frame_bytes) as usize;
-        let wanted = self.ready.len() + left.min(JOB_FRAMES_MAX);
-        while 1 + self.slots.len() < wanted
-            && let Some(slot) = self.node.streams.for_read_ahead()
-        {
-            self.slots.push(slot);
+    /// Returns whether there is memory for another job's frame, and acquires a slot for it if needed.
+    fn make_room_for_job(&mut self) -> bool {
+        if self.jobs.len() > self.slots.len() && self.jobs.len() < FRAMES_MAX {
+            self.slots.extend(self.node.streams.for_read_ahead());
         }
-        wanted.min(1 + self.slots.len()) - self.ready.len()
+        self.jobs.len() <= self.slots.len()
     }
 
-    fn start_job(&mut self, frames: usize) {
-        let mut requests = Vec::new();
-        while requests.len() < frames && !self.unread.is_empty() {
-            let count = self.next_frame_bytes();
-            requests.push((self.take_buffer(), self.unread.start, count));
-            self.unread.start += count as u64;
-        }
-        if requests.is_empty() {
+    /// Starts to read the next frame, if there is one.
+    fn start_job(&mut self) {
+        let (offset, count) = (self.unread.start, self.next_frame_bytes());
+        if count == 0 {
             return;
         }
-        let from = self.prefetched.max(requests[0].1);
+        let mut buffer = self.take_buffer();
+        self.unread.start += count as u64;
+        let from = self.prefetched.max(offset);
         if self.caching == Caching::Cached {
             self.prefetched = self.unread.end.min(self.unread.start + PREFETCH_BYTES);
         }
         let prefetch_bytes = self.prefetched.saturating_sub(from);
         let (readable, is_direct) = (self.readable.clone(), self.caching == Caching::Direct);
-        self.job = Some(Box::pin(run_blocking(move || {
+        self.jobs.push_back(Box::pin(run_blocking(move || {
             let data = readable.data();
             data.prefetch(from, prefetch_bytes);
-            let read = |(mut buffer, offset, count): (FrameBuffer, u64, usize)| {
-                let frame = buffer.aligned(count, 0);
-                let read = if is_direct {
-                    data.read_direct_at(&mut buffer[frame.start..], count, offset)
-                } else {
-                    data.read_exact_at(&mut buffer[frame.clone()], offset)
-                };
-                (buffer, read.map(|()| frame))
+            let frame = buffer.aligned(count, 0);
+            let read = if is_direct {
+                data.read_direct_at(&mut buffer[frame.start..], count, offset)
+            } else {
+                data.read_exact_at(&mut buffer[frame.clone()], offset)
             };
-            requests.into_iter().map(read).collect()
+            (buffer, read.map(|()| frame))
         })));
     }
 }
