@@ -83,7 +83,10 @@ def _lines(figures: Figures) -> list[list[str]]:
     for row, unit in MEASUREMENTS:
         encrypted, plain = (figures.median(*row.key(system, unit)) for system in SYSTEMS)
         if encrypted and plain:
-            lines.append([row.name, unit, shown(encrypted), shown(plain), f"{encrypted / plain:.2f}"])
+            rounds = zip(*(figures.rows[row.key(system, unit)] for system in SYSTEMS), strict=False)
+            ratios = [ours / theirs for ours, theirs in rounds if theirs]
+            spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
+            lines.append([row.name, unit, shown(encrypted), shown(plain), f"{encrypted / plain:.2f}", spread])
     return lines
 
 
@@ -94,7 +97,7 @@ def has_figures(figures: Figures) -> bool:
 
 def published(figures: Figures) -> list[Table]:
     """The medians."""
-    return [Table(["Workload", "Unit", *SYSTEMS, "Encrypted to plain"], _lines(figures), 2)]
+    return [Table(["Workload", "Unit", *SYSTEMS, "Encrypted to plain", "Single rounds"], _lines(figures), 2)]
 
 
 def details(figures: Figures) -> list[Table]:
