@@ -200,8 +200,13 @@ impl MachineKey {
 
     /// Puts a new key before those in the file if `is_due` for them. Several datanodes may share the file.
     fn add_key(&self, is_due: fn(&Vec<Secret>) -> bool) -> Result<(), MachineKeyError> {
-        // The target of a symbolic link gets the key.
-        let path = self.path.canonicalize().or_else(|_| std::path::absolute(&self.path));
+        // The target of a symbolic link gets the key. One that is absent may be on a volume that is not mounted.
+        let path = self.path.canonicalize().or_else(|cause| match self.path.read_link() {
+            Ok(target) => {
+                Err(io::Error::other(format!("it links to {}: {cause}", target.display())))
+            }
+            Err(_) => std::path::absolute(&self.path),
+        });
         let path = path.map_err(self.file_error("write"))?;
         let dir = path.parent().unwrap_or(&path);
         let locked = create_dir_durably(&*self.disk, dir).and_then(|()| self.disk.lock_dir(dir));

@@ -194,6 +194,41 @@ fn a_machine_key_is_created_once_and_its_problems_are_named() {
 }
 
 #[test]
+fn a_link_to_a_key_on_an_absent_volume_is_not_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let [volume, away, link] = ["volume", "away", "link"].map(|name| dir.path().join(name));
+    let (direct, linked) = (file_key(&volume.join("disk.key")), file_key(&link));
+    direct.prepare().unwrap();
+    std::os::unix::fs::symlink(volume.join("disk.key"), &link).unwrap();
+    assert_eq!(direct.current().unwrap(), linked.current().unwrap());
+
+    std::fs::rename(&volume, away).unwrap();
+    for machine in [&linked, &file_key(&link)] {
+        assert!(machine.prepare().is_err() && machine.rotate().is_err());
+    }
+    assert!(link.is_symlink() && !volume.exists());
+    let error = linked.prepare().unwrap_err().to_string();
+    assert!(error.contains("it links to") && error.contains("volume/disk.key"), "{error}");
+}
+
+#[test]
+fn a_rotation_keeps_the_keys_of_another_datanode_and_of_a_deleted_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("disk.key");
+    let (ours, theirs) = (file_key(&path), file_key(&path));
+    ours.prepare().unwrap();
+    ours.current().unwrap();
+    theirs.rotate().unwrap();
+    ours.rotate().unwrap();
+    let before = ours.candidates(&[]).unwrap();
+    assert_eq!(before.len(), 3);
+
+    std::fs::remove_file(&path).unwrap();
+    ours.rotate().unwrap();
+    assert_eq!(theirs.candidates(&[]).unwrap()[1..], before);
+}
+
+#[test]
 fn recovery_keys_open_only_their_own_datanode() {
     let (dir, key, random) = (tempfile::tempdir().unwrap(), new_key(), Seams::system().random);
     let machine = file_key(&dir.path().join("disk.key"));
