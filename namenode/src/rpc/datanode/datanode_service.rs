@@ -63,6 +63,7 @@ service!(
                 let enrolled = enrolled_node(&request);
                 self.registrar.check_identity(enrolled, &request.get_ref().node_uuid).await?;
                 self.registrar.check_history(enrolled, request.get_ref()).await?;
+                self.registrar.check_encryption(&request.get_ref().version).await?;
                 self.registrar.register(request.into_inner()).await
             };
             let response = self.responder.answer(Method::Register, register).await?;

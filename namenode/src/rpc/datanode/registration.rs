@@ -8,6 +8,7 @@ use doldam_proto::id::{BlockId, ClusterId, NodeId, NodeUuid};
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_proto::node::{check_host, check_name};
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::disk_encryption::Stage;
 use doldam_proto::wire::{self, GroupHistory, RegisterNodeCommand, outcome};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -74,6 +75,19 @@ impl Registrar {
         let why = "it did not present the certificate of the datanode that its data directories belong to; restore its \
                    `security` directory, or revoke it and restart it with a new join token";
         Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned(), cause: None })
+    }
+
+    /// Refuses a datanode of release 0.1.2 once encryption is required. It gets no block keys, and would stall writers.
+    pub(super) async fn check_encryption(&self, version: &str) -> Result<(), FsError> {
+        if version != "0.1.2" {
+            return Ok(());
+        }
+        let record = self.driver.read(|tables| Ok(security::get(tables)?)).await?;
+        if record.and_then(|it| it.disks).is_none_or(|disks| disks.stage() == Stage::Optional) {
+            return Ok(());
+        }
+        let why = "the cluster requires encryption, which its release lacks".to_owned();
+        Err(FsError::NotAllowed { path: "datanode".to_owned(), why, cause: None })
     }
 
     /// Refuses a datanode that has followed a newer history of this cluster. A lone namenode then also stops.
