@@ -227,15 +227,14 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
         let refreshed = refresh(node, &mut enrollment).await;
         let now = node.seams.clock.now();
         let has_keys = security.keys.lock().is_some();
+        if refreshed.as_ref().is_ok_and(|grant| grant.encryption() != Stage::Optional) {
+            node.store.disks.all().for_each(|volume| volume.encryption.require());
+        }
         match refreshed {
             Ok(grant) if grant.block_keys.is_empty() => {
                 info!(node = grant.node_id, "enrolled with the join token");
             }
             Ok(grant) => {
-                // No write is accepted before the first block token key, so none precedes this.
-                if grant.encryption() != Stage::Optional {
-                    node.store.disks.all().for_each(|volume| volume.encryption.require());
-                }
                 if let Some(disk_keys) = grant.disk_keys {
                     node.disk_keys.accept(disk_keys);
                 }
