@@ -126,7 +126,10 @@ async fn receive(
     let first = tokio::select! {
         biased;
         first = timeout(limit, incoming.first_byte()) => first.ok().flatten(),
-        () = admitted.evicted() => None,
+        () = admitted.evicted() => {
+            respond_busy(node, greeting, incoming);
+            return None;
+        }
     };
     if first.is_some_and(transfer::starts_with) {
         return Some(Arrival::Hadoop(incoming));
