@@ -90,7 +90,10 @@ class Rounds:
             used = machine.disk_bytes(cluster.data_folders())
             # HDFS skips a busy datanode, and adds the missing replicas only later.
             if used < (1 - TOLERANCE) * stored_bytes:
-                print(f"{cluster.name} has stored only {used / stored_bytes:.0%} of the replicas", file=sys.stderr)
+                shortfall = f"{cluster.name} has stored only {used / stored_bytes:.0%} of the replicas"
+                if isinstance(cluster, Doldam):
+                    raise machine.Failed(shortfall)
+                print(shortfall, file=sys.stderr)
             limits.append(max(used - (1 - TOLERANCE) * stored_bytes, TOLERANCE * stored_bytes))
         yield
         for cluster, limit in zip(clusters, limits, strict=True):
