@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use doldam_client::{
-    ClusterReport, ClusterStatus, DatanodeReport, DiskEncryption, Group, NodeMode, NodeState,
-    Probe, ProbeFailure, ProbeStep, RepairReport,
+    ClusterReport, ClusterStatus, DatanodeReport, DiskEncryption, Group, NodeId, NodeMode,
+    NodeState, Probe, ProbeFailure, ProbeStep, RepairReport,
 };
 use doldam_web::{Alarm, Severity};
 
@@ -104,13 +104,8 @@ pub(super) fn of_cluster(
     shared_addresses(&nodes, &mut found);
     speed(&nodes, &mut found);
     let mut usable = status.report_without_history();
-    // A plain directory that takes no new replicas reports no free space.
     for disk in status.disks.iter().filter(|disk| disk.encryption == DiskEncryption::Excluded) {
-        for node in usable.datanodes.iter_mut().filter(|it| it.node.id == disk.node) {
-            node.volumes.retain(|volume| volume.path != disk.path);
-            node.capacity = node.volumes.iter().map(|volume| volume.capacity).sum();
-            node.available = node.volumes.iter().map(|volume| volume.available).sum();
-        }
+        leave_out_directory(&mut usable, disk.node, &disk.path);
     }
     room(&usable, &mut found);
     let serving = nodes.iter().filter(|(node, _)| node.mode == NodeMode::InService);
@@ -222,6 +217,15 @@ fn speed(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
         let what = format!("much slower than the others to respond: {names}");
         let next_step = "check the network and the load of that machine; reads use other replicas";
         found.push(alarm(Severity::Notice, what, next_step));
+    }
+}
+
+/// Removes a plain directory that takes no new replicas from `report`, where it has no free space.
+fn leave_out_directory(report: &mut ClusterReport, id: NodeId, path: &str) {
+    for node in report.datanodes.iter_mut().filter(|it| it.node.id == id) {
+        node.volumes.retain(|volume| volume.path != path);
+        node.capacity = node.volumes.iter().map(|volume| volume.capacity).sum();
+        node.available = node.volumes.iter().map(|volume| volume.available).sum();
     }
 }
 

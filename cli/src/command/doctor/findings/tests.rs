@@ -113,6 +113,11 @@ fn one_slow_disk_among_many_is_named() {
 /// Returns the free space findings for a cluster. `available` gives the free GiB of each 100 GiB data directory of each
 /// datanode.
 fn free_space_findings(available: &[&[u64]]) -> Vec<(Severity, String)> {
+    findings_without(available, &[])
+}
+
+/// Like `free_space_findings`, but leaves out the directories `excluded` of the first datanode.
+fn findings_without(available: &[&[u64]], excluded: &[&str]) -> Vec<(Severity, String)> {
     const GIB: u64 = 1 << 30;
     let node = |(id, left): (u32, &&[u64])| {
         let mut node = datanode(id, &vec![0; left.len()]);
@@ -128,6 +133,9 @@ fn free_space_findings(available: &[&[u64]]) -> Vec<(Severity, String)> {
     let report = wire::ReportResponse { cluster_id: vec![1; 16].into(), ..Default::default() };
     let mut report: ClusterReport = report.try_into().unwrap();
     report.datanodes = datanodes;
+    for path in excluded {
+        leave_out_directory(&mut report, NodeId(1), path);
+    }
     let mut found = Vec::new();
     room(&report, &mut found);
     found.into_iter().map(|finding| (finding.severity, finding.what)).collect()
@@ -142,6 +150,14 @@ fn a_full_datanode_or_data_directory_is_reported_if_others_have_free_space() {
     assert_eq!(free_space_findings(&[&[50], &[50, 0]]), [(Severity::Notice, what.to_owned())]);
     assert_eq!(free_space_findings(&[&[9, 0], &[1]]), [], "nobody has room");
     assert_eq!(free_space_findings(&[&[9], &[]]), [], "a datanode without a disk has no room");
+}
+
+#[test]
+fn an_excluded_plain_directory_is_not_full_but_its_spare_can_be() {
+    assert_eq!(findings_without(&[&[0, 15], &[50]], &["/disk1"]), []);
+    let what = "nearly full, while other datanodes have free space: dn1:8030 (9.0 GiB left)";
+    let found = findings_without(&[&[0, 9], &[50]], &["/disk1"]);
+    assert_eq!(found, [(Severity::Warning, what.to_owned())]);
 }
 
 #[test]
