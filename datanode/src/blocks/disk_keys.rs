@@ -147,9 +147,10 @@ impl DiskKeys {
         }
         if due.is_some() || !file.is_wrapped_by(machine)? {
             file.wrap_by_machine(key, machine)?;
-            match due {
-                Some(rotation) => file.set_rotation(rotation),
-                None => warn!(?machine, "the machine key has changed, and now locks a directory"),
+            if let Some(rotation) = due {
+                file.set_rotation(rotation);
+            } else {
+                warn!(?machine, "the machine key has changed, and now locks a directory");
             }
         }
         Ok(())
