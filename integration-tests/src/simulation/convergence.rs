@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use doldam_client::{Client, ClientError, Durability, FsckFile, NodeState};
 use doldam_proto::FsError;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,6 +24,8 @@ use crate::simulation::oracle::tree::{Change, Node, SNAPSHOT_DIR, snapshot_of, s
 
 /// The maximum simulated time for the cluster to become fully healthy.
 pub(super) const HEALING_MAX: Duration = Duration::from_mins(4);
+/// The time within which a surplus of replicas that has outlasted [`HEALING_MAX`] must shrink further.
+const TRIMMING_STEP_MAX: Duration = Duration::from_secs(20);
 /// The maximum time to write a small file to a healthy cluster.
 const PUT_MAX: Duration = Duration::from_secs(3);
 /// The number of files that each client writes after the cluster has recovered.
@@ -197,18 +200,36 @@ pub(super) fn unhealthy(why: &str) -> Violation {
 pub(super) async fn until_healthy(
     world: &World,
     client: &Client,
-    deadline: Instant,
+    mut deadline: Instant,
 ) -> Result<(), Violation> {
+    let mut replicas = u64::MAX;
     loop {
         invariant::check(world)?;
+        if Instant::now() >= deadline
+            && let Some(left) = replicas_while_trimming(client).await.filter(|it| *it < replicas)
+        {
+            (replicas, deadline) = (left, Instant::now() + TRIMMING_STEP_MAX);
+        }
+        let is_late = Instant::now() >= deadline;
         let converged = world.until_group_converges(deadline).await;
         // After the deadline, the group has no time to catch up. That must not hide why the cluster was late.
-        match is_healthy(world, client, Instant::now() >= deadline).await.and(converged) {
+        match is_healthy(world, client, is_late).await.and(converged) {
             Ok(()) => return Ok(()),
-            Err(why) if Instant::now() >= deadline => return Err(unhealthy(&why)),
+            Err(why) if is_late => return Err(unhealthy(&why)),
             Err(_) => sleep(Duration::from_secs(1)).await,
         }
     }
+}
+
+/// Returns the number of replicas if no block lacks one, and the repair queue is shrunk. Such a queue removes only
+/// about one surplus replica in two seconds, because each removal waits for a verification.
+async fn replicas_while_trimming(client: &Client) -> Option<u64> {
+    if Limit::new("namenode.repair_queue", usize::MAX).get() == usize::MAX {
+        return None;
+    }
+    let report = client.cluster_status().await.ok()?.report;
+    (report.under_replicated + report.corrupt + report.missing == 0)
+        .then(|| report.datanodes.iter().map(|node| node.replicas).sum())
 }
 
 pub(super) async fn is_healthy(
