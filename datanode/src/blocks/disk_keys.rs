@@ -150,7 +150,7 @@ impl DiskKeys {
             if let Some(rotation) = due {
                 file.set_rotation(rotation);
             } else {
-                warn!(?machine, "the machine key has changed, and now locks a directory");
+                warn!(?machine, "rewrapping a directory's key with a changed machine key");
             }
         }
         Ok(())
